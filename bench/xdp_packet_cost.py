@@ -44,8 +44,6 @@ XDP_TX = 3
 LOOPBACK = 1
 """The interface on which the packets of a test run arrive."""
 MAC = bytes.fromhex("020000000002")
-RENAMED_MAPS = {"censuses": "sweep_progress"}
-"""The current names of the maps of release 0.2.0."""
 STRIDES = {1: 0, 1000: 389, 10_000: 7919, 1_000_000: 618_033}
 """Stride between flows, by flow count. It is coprime to the count, so every flow is visited before any repeats."""
 
@@ -123,7 +121,7 @@ def load_other(directory: Path, instance: Instance, sizes: Sizes, stack: context
     loaded = load(
         objects, sizes, {name: instance.maps[name] for name in ("service_index", "services", "servers", "server_lists")}
     )
-    maps = {RENAMED_MAPS.get(name, name): Map(descriptor) for name, descriptor in loaded.maps.items()}
+    maps = {name: Map(descriptor) for name, descriptor in loaded.maps.items()}
     maps["settings"].update(bytes(4), bytes(instance.settings))
     if "untranslated" in maps:  # without these flags, each new NAT connection would need another lookup
         maps["untranslated"].update(bytes(4), instance.maps["untranslated"].lookup(bytes(4)) or b"")
@@ -232,9 +230,7 @@ def formatted(rounds: list[list[float]]) -> str:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "--against", type=Path, help="the directory with the eBPF objects of another build, from release 0.2.0 on"
-    )
+    parser.add_argument("--against", type=Path, help="the directory with the eBPF objects of another build")
     parser.add_argument("--loads", type=int, default=1, help="how often each case is repeated with newly loaded programs")
     arguments = parser.parse_args()
     main(arguments.against, arguments.loads)

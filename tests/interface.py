@@ -1,15 +1,12 @@
 """Lists the public interface, one item per line: commands and flags, JSON keys, routes, metrics and keywords.
 
-``python -m tests.interface > tests/interface.txt`` adds new items. No release may remove a line that an earlier one had.
+``python -m tests.interface > tests/interface.txt`` updates the list. A name that leaves it needs a row in the upgrade notes.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from copy import deepcopy
-from functools import reduce
-from operator import getitem
 from typing import Any, get_args
 
 import click
@@ -21,13 +18,11 @@ from relevo.cli.commands import relevo
 from relevo.compat.ipvsadm.options import OPTIONS
 from relevo.compat.keepalived.options import OPTIONS as KEEPALIVED_OPTIONS
 from relevo.compat.keepalived.options import SIGNALS
-from relevo.config import compile_text
 from relevo.config.language.keyword_reference import blocks
 from relevo.model import Configuration
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind, Level
 from relevo.node.recorder import recording_file
-from relevo.observe.config_json import with_legacy_keys, without_secrets
 from relevo.sim.worst_case import WorstCaseReport
 from relevo.web.api.openapi import document
 from relevo.web.api.routes import BASE, OPERATIONS
@@ -83,17 +78,6 @@ def json_of(kind: Any, path: str) -> Iterator[str]:
     yield from leaves(shape, known, path)
 
 
-def legacy_keys() -> Iterator[str]:
-    """Yield the legacy keys that ``relevo config`` adds to the model."""
-    text = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nHTTP_GET {\nurl {\npath /\n}\n}\n}\n}\n"
-    text += "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\ntrack_interface {\neth1\n}\n}"
-    before = without_secrets(compile_text(text, "-").configuration)
-    after = with_legacy_keys(deepcopy(before))
-    for path in (("global_defs",), ("vrrp_instances", 0), ("virtual_servers", 0, "real_servers", 0, "checks", 0)):
-        previous, latter = reduce(getitem, path, before), reduce(getitem, path, after)
-        yield from (f"config.{'.'.join(map(str, path))}.{name}" for name in latter.keys() - previous.keys())
-
-
 def recording_format() -> Iterator[str]:
     """Yield the tag and the fields of every input and decision that a recording can contain."""
     for kind in (*recording_file.INPUTS.values(), *get_args(recording_file.Decision)):
@@ -113,7 +97,7 @@ def lines() -> list[str]:
     found |= {f"relevo-keepalived --{name}" for name in KEEPALIVED_OPTIONS}
     found |= {f"relevo-keepalived --signum={name}" for name in SIGNALS}
     found |= {f"relevo-ipvsadm --{name}" for name in OPTIONS}
-    found |= {*json_of(Configuration, "config"), *legacy_keys(), *json_of(WorstCaseReport, "simulate")}
+    found |= {*json_of(Configuration, "config"), *json_of(WorstCaseReport, "simulate")}
     for request, answer in schema.RESPONSE_TYPES.items():
         command = schema.COMMANDS[request]
         found |= {*json_of(request, f"ask {command}"), *json_of(answer, f"answer {command}")}

@@ -24,7 +24,6 @@ from relevo.planes.ipvs.handover import filter_window, tc_filters
 from relevo.planes.ipvs.handover.filter_program import FilterProgram, Protected, Role
 from relevo.planes.ipvs.handover.reset_filter import ResetFilter
 from relevo.planes.ipvs.optional_part import Context
-from relevo.wire.netlink.traffic_control import PRIORITY
 from tests.conftest import shell
 from tests.support.waiting import async_wait_until
 
@@ -191,17 +190,6 @@ def test_ingress_qdisc_is_left_alone(loaded):
     loaded.attachments.detach(LOOPBACK)
     assert qdiscs() == ["ingress"]
     assert shell("tc filter show dev lo ingress") == ""
-
-
-@pytest.mark.parametrize(("qdisc", "kept"), [("clsact", []), ("ingress", ["ingress"])])
-def test_classic_filters_of_the_previous_release_are_removed(tmp_path, qdisc, kept):
-    (tmp_path / "drop").write_text("1,6 0 0 2")
-    shell(f"tc qdisc add dev lo {qdisc}")
-    for hook, handle in (("egress", 1), ("egress", 2)):
-        shell(f"tc filter add dev lo {hook} prio {PRIORITY} handle {handle} bpf da bytecode-file {tmp_path}/drop")
-    tc_filters.remove_abandoned()
-    assert arrives(WEB.address, 80, 1, RST)
-    assert qdiscs() == kept
 
 
 @pytest.mark.usefixtures("_without_tcx")

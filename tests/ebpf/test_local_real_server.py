@@ -27,7 +27,6 @@ from tests.ebpf.packets import (
     SHOT,
     VIRTUAL,
     Director,
-    destination,
     from_client,
     from_server,
     ip,
@@ -91,16 +90,6 @@ def test_snat_source_follows_the_node_address(director: Director, monkeypatch: p
 def egress_verdict(director: Director, to: str = CLIENT[4], port: int = CLIENT_PORT) -> int:
     reply = from_server(ip(LOCAL[4], to) / TCP(sport=SERVER_PORT, dport=port, flags="A"))
     return syscall.test_run(director.instance.programs["relevo_tc_egress"], bytes(reply)).value
-
-
-def test_connection_of_an_earlier_release_stays_untranslated_until_its_port_is_reused(director: Director) -> None:
-    key = director.serve(4, Protocol.TCP, server(LOCAL[4]))
-    director.insert(key, flags=ConnectionFlag.NO_OUTPUT)
-    for flags in ("A", "S", "FA"):
-        assert director.run(syn(flags=flags)) == (PASS, bytes(syn(flags=flags)))
-    assert egress_verdict(director) == PASS
-    assert destination(director.tc(syn()).frame) == LOCAL[4]
-    assert egress_verdict(director) == REDIRECT
 
 
 def test_backup_leaves_the_replies_of_synced_connections_to_the_master(director: Director) -> None:

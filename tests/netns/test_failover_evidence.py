@@ -105,7 +105,7 @@ def test_results_of_a_main_process_that_hangs_expire(site):
 @pytest.mark.parametrize("released", [0, 1], ids=["released-master", "released-backup"])
 def test_pair_with_one_node_of_the_last_release_fails_over(site, released):
     sources = [WORKING_TREE, WORKING_TREE]
-    sources[released] = built_release("e974e48")
+    sources[released] = built_release()
     first, second = start_pair(site, sources)
     first.kill_haproxy()
     site.await_holder(second)

@@ -16,7 +16,6 @@ from relevo.errors import ControlError
 from relevo.model.problem_kinds import Kind
 from tests.conftest import program
 from tests.netns.change_cluster import ChangeCluster
-from tests.releases.builds import built_release
 from tests.support.daemon import LIMIT_S, write_key
 from tests.support.network import kill_group
 from tests.support.waiting import wait_until
@@ -181,27 +180,10 @@ def test_failover_during_the_change_ends_with_equal_nodes(cluster: ChangeCluster
     assert (command.returncode, cluster.weights()) == (0, [2, 2, 2]), output
 
 
-def test_absent_or_older_peer_is_refused_before_any_change(cluster: ChangeCluster) -> None:
+def test_absent_peer_is_refused_before_any_change(cluster: ChangeCluster) -> None:
     set_weight(cluster, 2)
     cluster.nodes["lb3"].stop()
     status, output = cluster.reload(*COPY)
     assert (status, "lb3: the node" in output) == (1, True), output
-    cluster.nodes["lb3"].start("-i", "lb3", cwd=built_release("dc12a37"))
     cluster.start()
-    status, output = cluster.reload(*COPY)
-    assert (status, "lb3 runs an older release" in output) == (1, True), output
     assert (cluster.file("lb2").read_text(), cluster.weights()) == (cluster.text, [1, 1, 1])
-
-
-def test_peer_of_0_3_0_gets_its_file_early_and_gets_the_old_one_back(cluster: ChangeCluster) -> None:
-    cluster.nodes["lb3"].stop()
-    cluster.nodes["lb3"].start("-i", "lb3", cwd=built_release("2f5eb18"))
-    cluster.start()
-    cluster.file("lb1").write_text(cluster.text.replace("/health", "/healht"))
-    status, output = cluster.reload(*COPY)
-    assert (status, "lb3: restored its files" in output, cluster.file("lb3").read_text()) == (1, True, cluster.text), output
-    set_weight(cluster, 2)
-    status, output = cluster.reload(*COPY)
-    assert (status, cluster.weights()) == (0, [2, 2, 2]), output
-    status, output = cluster.reload("--all-nodes", "--rollback")
-    assert (status, "lb3 runs an older release" in output) == (1, True), output

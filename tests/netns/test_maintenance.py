@@ -22,7 +22,6 @@ from relevo.observe.event_history import EventKind
 from relevo.wire.cluster import hello
 from relevo.wire.cluster.cluster_command import is_command_message
 from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, DirectRoutingPair, await_hellos, orders, plane
-from tests.releases.builds import built_release
 from tests.support.waiting import wait_until
 
 __all__ = ["plane"]
@@ -213,21 +212,18 @@ def test_wait_fails_when_a_peer_stops(rig: DirectRoutingPair) -> None:
         ("stopped", "the node is down or unreachable"),
         ("without a key", "it needs the same directors_key"),
         ("without the server", "all has no real server 10.73.0.11"),
-        ("9807ef2e", "the node runs an older release"),
     ],
 )
 def test_peer_that_cannot_apply_a_command_is_reported(rig: DirectRoutingPair, peer: str, error: str) -> None:
     rig.start("lb1", "proxy")
-    if peer == "9807ef2e":
-        rig.start("lb2", "proxy", source=built_release("9807ef2"))
-    elif peer == "without a key":
+    if peer == "without a key":
         rig.start("lb2", "proxy", edit=lambda text: re.sub("directors_key .*", "", text))
     elif peer == "without the server":
         rig.start("lb2", "proxy", edit=lambda text: text.replace("10.73.0.11", "10.73.0.99"))
     if peer == "without a key":
         wait_until(lambda: "another key" in rig.log("lb1"), TIMEOUT_S, "a hello is rejected")
     elif peer != "stopped":
-        await_hellos(rig)  # the older release accepts the new hellos too
+        await_hellos(rig)
     status, lines = finish(rig.server_command("lb1", "all", "10.73.0.11", "drain", "--all-nodes", "--wait"))
     assert (status, lines[1], "FAILED" in lines[2] and error in lines[2]) == (1, "lb1: applied to 1 server", True), lines
     assert orders(rig, "lb1") == ["drain"]

@@ -19,7 +19,6 @@ from relevo.planes.ebpf.loader.pins import remove_pins
 from relevo.planes.registry import pin_directory
 from tests.ebpf.rig import Network, Servers
 from tests.netns.conftest import daemon_command
-from tests.releases.builds import built_release
 from tests.support.clients import repeating
 from tests.support.waiting import wait_until
 
@@ -216,17 +215,18 @@ def test_commands_accept_any_port_of_a_range(node: Node) -> None:
 @pytest.mark.parametrize(
     "settings", ["lb_algo mh", "lb_algo rr\nalpha", "lb_algo rr\nalpha\nwait_for_checks"], ids=["mh", "alpha", "wait"]
 )
-def test_upgrade_from_a_service_per_port_keeps_every_connection(node: Node, settings: str) -> None:
+def test_restart_from_a_service_per_port_keeps_every_connection(node: Node, settings: str) -> None:
     def listed_ports() -> list[int]:
         return [service["port"] for service in json.loads(node.run("status", "-j"))["balancer"]["services"]]
 
     def has_two_servers() -> bool:
         return node.run("ipvsadm", "-L", "-n").count("Masq") == 2
 
-    node.file.write_text(HEAD + port_range("media", VIP, "50000-50009", settings))
-    node.start(built_release("9807ef2"))
+    node.file.write_text(HEAD + port_range("media", VIP, "50000-50009", f"separate_ports\n{settings}"))
+    node.start()
     wait_until(lambda: node.run("ipvsadm", "-L", "-n").count("Masq") == 2 * len(PORTS), TIMEOUT_S, "every port has both servers")
     assert listed_ports() == list(PORTS)
+    node.file.write_text(HEAD + port_range("media", VIP, "50000-50009", settings))
     with connections_survive(node, opens_new=False):
         node.run("stop", "--keep-plane")
         node.start()
@@ -240,10 +240,12 @@ def test_upgrade_from_a_service_per_port_keeps_every_connection(node: Node, sett
 
 
 @pytest.mark.full
-def test_upgrade_with_sigterm_keeps_idle_connections(node: Node) -> None:
+def test_restart_with_sigterm_from_a_service_per_port_keeps_idle_connections(node: Node) -> None:
     """Between the two daemons, no program translates a server's reply, so the client would reset a busy connection."""
+    node.file.write_text(HEAD + port_range("media", VIP, "50000-50009", "separate_ports"))
+    node.start()
+    wait_until(lambda: node.run("ipvsadm", "-L", "-n").count("Masq") == 2 * len(PORTS), TIMEOUT_S, "every port has both servers")
     node.file.write_text(HEAD + port_range("media", VIP, "50000-50009"))
-    node.start(built_release("9807ef2"))
     with contextlib.ExitStack() as stack:
         held = [stack.enter_context(node.connect(port)[0]) for port in [*PORTS] * 10]
         node.stop()

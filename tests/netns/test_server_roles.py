@@ -16,11 +16,9 @@ from click.testing import CliRunner
 
 from relevo.cli.commands import relevo
 from relevo.model.problem_kinds import Kind
-from relevo.observe.health import health_of
 from relevo.web.rows import ServiceRow
 from tests.netns.maintenance_rig import DOWNLOAD, PORT, TIMEOUT_S, VIP, DirectRoutingPair, plane
 from tests.netns.server_roles import await_state, role_endpoint
-from tests.releases.builds import built_release
 from tests.support.waiting import wait_until
 
 __all__ = ["plane"]
@@ -99,17 +97,6 @@ def test_persistent_client_reaches_only_the_writer_across_restarts_and_failovers
         with rig.network.inside("lb1"):
             subprocess.run(["ipvsadm", "-a", "-t", f"{VIP}:80", "-r", B], check=True)
         await_state(rig, "lb1", [A])
-
-
-@pytest.mark.parametrize("commit", ["9807ef2", "95aab33"])
-def test_peer_of_a_release_without_single_writer_is_reported_as_different(rig: DirectRoutingPair, commit: str) -> None:
-    edit = with_settings(rig, "single_writer")
-    rig.start("lb1", "proxy", edit=edit)
-    rig.start("lb2", "proxy", built_release(commit), edit)
-    for node in ("lb1", "lb2"):
-        wait_until(lambda node=node: len(rig.snapshot(node).balancer.directors) == 2, TIMEOUT_S, f"{node} receives hellos")
-    assert Kind.DIRECTORS_DIFFER in {problem.kind for problem in health_of(rig.snapshot("lb1")).problems}
-    assert rig.request() == A
 
 
 def test_backup_server_takes_over_and_a_tracking_instance_stays_master(rig: DirectRoutingPair, plane: str) -> None:

@@ -24,7 +24,7 @@ import pytest
 from tests.conftest import program
 from tests.platforms.client import Connection
 from tests.platforms.network import DR_SERVERS, VIP, GuideNetwork
-from tests.releases.builds import RELEASES, ROOT, released_package
+from tests.releases.builds import ROOT, released_package
 from tests.support.clients import counting_results
 from tests.support.waiting import wait_until
 from tests.system.booted import DIRECTOR, BootedSystem, make_root
@@ -35,8 +35,6 @@ pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.usefixtures("ebpf"
 LOG = logging.getLogger(__name__)
 HELD = 50
 TIMEOUT_S = 600
-MOVING_S = 0.5
-"""A connection that opens this close to a takeover can have its first packets on both nodes."""
 CONFIGURATION = "/etc/keepalived/keepalived.conf"
 SETTINGS = """
 [ssh_connection]
@@ -159,11 +157,8 @@ def test_playbook_installs_a_pair_is_idempotent_and_applies_only_a_valid_configu
     assert site.run("systemctl show -p MainPID relevo") == daemons
 
 
-@pytest.mark.parametrize("commit", RELEASES[RELEASES.index("9807ef2") :])
-def test_upgrade_from_a_released_package_loses_no_connection_alert_or_override(site: Site, package: Path, commit: str) -> None:
-    if commit in ("9807ef2", "95aab33"):
-        site.run("chmod o+x /sys/fs/bpf")  # the unit of these releases cannot use ebpf otherwise
-    site.play(released_package(commit))
+def test_upgrade_from_the_released_package_loses_no_connection_alert_or_override(site: Site, package: Path) -> None:
+    site.play(released_package())
     site.wait_until_lb1_is_master()
     site.run(f"relevo server {VIP}:80 {DR_SERVERS[0]}:80 weight 7 --keep")
     wait_until(lambda: all(map(queued_emails, site.nodes)), 60, "alerts are queued without a mail server")
@@ -178,9 +173,6 @@ def test_upgrade_from_a_released_package_loses_no_connection_alert_or_override(s
     assert changed_nodes(output, "Restart the service") == ["lb2"]
     moved_at = site.takeover_time_of_lb2()
     resets_s = [began_at - moved_at for began_at in site.reset_requests]
-    # This release does not hand over a connection that is opening when the VIP moves. The client opens one at a time.
-    if commit == "9807ef2" and len(resets_s) == 1 and abs(resets_s[0]) < MOVING_S:
-        del requests["ConnectionResetError"]
     assert requests.keys() == {"ok"}, (requests, resets_s)
     for snapshot in map(json.loads, site.run("relevo status --json")):
         assert package.name.startswith(f"relevo_{snapshot['version'].replace('.dev', '~dev')}-")

@@ -17,7 +17,7 @@ import pytest
 from tests.platforms.client import Connection
 from tests.platforms.network import DR_SERVERS, VIP
 from tests.platforms.pair import RUN_DIRS, START_LB2, TIMEOUT_S, Pair, booted_pair, configuration, transfer
-from tests.releases.builds import RELEASES, released_package
+from tests.releases.builds import released_package
 from tests.support.clients import counting_results
 from tests.support.waiting import wait_until
 from tests.system.queued_emails import assert_delivered_once, queued_emails
@@ -34,7 +34,7 @@ PAUSE_S = 0.2
 def pair(package: Path) -> Iterator[Pair]:
     if os.geteuid() != 0:
         pytest.skip("not root: no system can be booted")
-    with booted_pair("6.1-amd64", released_package(RELEASES[-1]), upgrade=package) as booted:
+    with booted_pair("6.1-amd64", released_package(), upgrade=package) as booted:
         yield booted
         LOG.warning(journal := booted.run("journalctl -o short-monotonic"))
         assert "Traceback" not in journal

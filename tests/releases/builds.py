@@ -1,4 +1,4 @@
-"""Builds the released commits from git. They run with the Python and the dependencies of the working tree."""
+"""Builds a commit from git. It runs with the Python and the dependencies of the working tree."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ import pytest
 
 ROOT: Final = Path(__file__).parents[2]
 WORKING_TREE: Final = ROOT / "src"
-RELEASES: Final = ("18a66b7", "1c3d622", "7799f04", "9807ef2", "95aab33", "dc12a37", "2f5eb18")
-"""The released commits, oldest first."""
+RELEASE: Final = "e974e48"
+"""The commit of the current release, 0.4.0."""
 BUILD_TIMEOUT_S: Final = 600
 
 
-def built_release(commit: str) -> Path:
+def built_release(commit: str = RELEASE) -> Path:
     """Return the directory in which ``python -m relevo`` runs a release. A commit never changes, so its build is kept."""
     source = ROOT / "build" / "releases" / commit
     source.parent.mkdir(parents=True, exist_ok=True)
@@ -31,7 +31,7 @@ def built_release(commit: str) -> Path:
     return source
 
 
-def released_package(commit: str) -> Path:
+def released_package(commit: str = RELEASE) -> Path:
     """Return the Debian package that the release's own script builds. Unlike ``built_release``, it has its own dependencies."""
     directory = ROOT / "build" / "releases" / f"{commit}-deb"
     if not directory.exists():

@@ -1,4 +1,4 @@
-"""A pair of a release and the working tree: heartbeats, connection sync, cluster commands and the rolling upgrade."""
+"""A pair of the current release and the working tree: heartbeats, connection sync, cluster commands and the rolling upgrade."""
 
 from __future__ import annotations
 
@@ -13,18 +13,13 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.model.cluster_commands import SharingRefusal
 from tests.netns.fullnat_pair import FullnatPair, exchange_data
-from tests.netns.local_service_rig import Site
 from tests.netns.maintenance_rig import DIRECTORS, PORT, REQUEST, TIMEOUT_S, VIP, DirectRoutingPair, await_hellos, orders
 from tests.releases.builds import WORKING_TREE, built_release
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 
-WITHOUT_FULLNAT_SYNC = ("9807ef2", "95aab33", "dc12a37")
-WITH_FULLNAT_SYNC = ("2f5eb18", "e974e48")
-WITH_HEARTBEATS = (*WITHOUT_FULLNAT_SYNC, *WITH_FULLNAT_SYNC)
 CONNECTIONS = 20
 
 
@@ -93,36 +88,32 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
         assert [name for name in DIRECTORS if "Traceback" in rig.log(name)] == []
 
 
-@pytest.mark.parametrize("commit", WITH_HEARTBEATS)
-def test_rolling_upgrade_with_failovers_in_both_directions_loses_no_connection(pair: Pair, commit: str) -> None:
-    resets_new = commit == "9807ef2"  # this release loses the connections that are not synchronised when the VIP moves
+def test_rolling_upgrade_with_failovers_in_both_directions_loses_no_connection(pair: Pair) -> None:
     for name in DIRECTORS:
-        pair.start(name, built_release(commit))
+        pair.start(name, built_release())
     pair.wait_for_master("lb1")
-    with pair.surviving_connections(wait_for_sync=resets_new), pair.rig.traffic() as results:
+    with pair.surviving_connections(), pair.rig.traffic() as results:
         pair.rig.stop("lb2")
         pair.start("lb2", WORKING_TREE)
         pair.wait_for_master("lb1")
         for words, master in ((["V"], "lb2"), (["V", "--back"], "lb1"), (["V"], "lb2")):
-            with pair.surviving_connections(wait_for_sync=resets_new):
+            with pair.surviving_connections():
                 pair.run("lb1", "failover", *words)
                 pair.wait_for_master(master)
         with pair.surviving_connections():
             pair.rig.stop("lb1")
             pair.start("lb1", WORKING_TREE)
             pair.wait_for_master("lb1")
-    if not resets_new:
-        assert results.keys() == {server.address for server in pair.rig.servers}, results
+    assert results.keys() == {server.address for server in pair.rig.servers}, results
 
 
 @pytest.mark.parametrize("released", DIRECTORS)
-@pytest.mark.parametrize("commit", WITH_HEARTBEATS)
-def test_backup_takes_over_by_heartbeats_with_the_connections_of_a_crashed_master(pair: Pair, commit: str, released: str) -> None:
+def test_backup_takes_over_by_heartbeats_with_the_connections_of_a_crashed_master(pair: Pair, released: str) -> None:
     for name in DIRECTORS:
-        pair.start(name, built_release(commit) if name == released else WORKING_TREE)
+        pair.start(name, built_release() if name == released else WORKING_TREE)
     pair.wait_for_master("lb1")
     with pair.surviving_connections(wait_for_sync=True):
-        (current,) = DIRECTORS.keys() - {released}  # 9807ef2 does not report how it would take over
+        (current,) = DIRECTORS.keys() - {released}
         wait_until(lambda: pair.rig.snapshot(current).vrrp.instances[0].takeover_by == "heartbeats", TIMEOUT_S, "heartbeats")
         for name in DIRECTORS:
             pair.run(name, "cluster", "status")  # exits with 1 if the digests of the tables differ
@@ -130,10 +121,8 @@ def test_backup_takes_over_by_heartbeats_with_the_connections_of_a_crashed_maste
         wait_until(lambda: pair.rig.snapshot("lb2").vrrp.instances[0].state == "MASTER", TIMEOUT_S, "lb2 is master")
 
 
-@pytest.mark.parametrize("commit", WITH_HEARTBEATS[1:])
-def test_cluster_commands_work_in_both_directions(pair: Pair, commit: str) -> None:
-    """9807ef2 has no cluster commands; ``test_peer_that_cannot_apply_a_command_is_reported`` covers it."""
-    pair.start("lb1", built_release(commit))
+def test_cluster_commands_work_in_both_directions(pair: Pair) -> None:
+    pair.start("lb1", built_release())
     pair.start("lb2", WORKING_TREE)
     await_hellos(pair.rig)
     for name in DIRECTORS:
@@ -142,10 +131,9 @@ def test_cluster_commands_work_in_both_directions(pair: Pair, commit: str) -> No
             assert [orders(pair.rig, each) for each in DIRECTORS] == [expected, expected]
 
 
-@pytest.mark.parametrize("commit", WITH_FULLNAT_SYNC)
 @pytest.mark.parametrize("older", ["lb1", "lb2"])
-def test_fullnat_connections_survive_a_failover_from_and_to_a_release(tmp_path: Path, commit: str, older: str) -> None:
-    source = built_release(commit)
+def test_fullnat_connections_survive_a_failover_from_and_to_the_release(tmp_path: Path, older: str) -> None:
+    source = built_release()
     with FullnatPair(tmp_path, 4) as pair:
         for name in ("lb1", "lb2"):
             pair.start(name, source if name == older else WORKING_TREE)
@@ -154,39 +142,3 @@ def test_fullnat_connections_survive_a_failover_from_and_to_a_release(tmp_path: 
         pair.fail_over()
         exchange_data(sessions)
         assert not any("Traceback" in daemon.log() for daemon in pair.daemons.values())
-
-
-@pytest.mark.parametrize("commit", WITHOUT_FULLNAT_SYNC)
-def test_release_ignores_fullnat_connections_and_receives_them_after_its_upgrade(tmp_path: Path, commit: str) -> None:
-    source = built_release(commit)
-    with FullnatPair(tmp_path, 4) as pair:
-        pair.start("lb1")
-        pair.start("lb2", source)
-        pair.wait_for_master("lb1")
-        sessions = pair.open_sessions()
-        backup = pair.daemons["lb2"]
-        wait_until(lambda: backup.snapshot().balancer.sync.refused.get("option", 0) >= 2, TIMEOUT_S, "the entries are skipped")
-        pair.wait_for_master("lb1")
-        assert not send_request(backup.run_dir, schema.Connections(limit=10)).connections
-        backup.stop()
-        pair.start("lb2")
-        pair.wait_for_master("lb1")
-        pair.fail_over()
-        exchange_data(sessions)
-        assert "Traceback" not in backup.log()
-
-
-def test_master_reports_that_a_peer_of_0_3_0_accepts_no_shared_connections(tmp_path: Path) -> None:
-    with Site(tmp_path) as site:
-        master, backup = site.nodes
-        text = site.configuration(master, 'vrrp_script always {\nscript "/bin/true"\n}\n')
-        master.file.write_text(text)
-        master.start()
-        site.await_holder(master)
-        backup.file.write_text(text.replace("reset_connections", "").replace(master.name, backup.name))
-        backup.start(cwd=built_release("2f5eb18"))
-        wait_until(lambda: f"peer {backup.address} does not accept the connections" in master.log(), TIMEOUT_S, master.log)
-        assert SharingRefusal.OLDER_RELEASE in master.log()
-        assert (backup.state(), backup.snapshot().vrrp.refused_commands) == ("BACKUP", {})
-        site.crash(master)
-        site.await_holder(backup)

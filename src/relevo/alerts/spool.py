@@ -9,7 +9,6 @@ A rack failure causes ten thousand alerts within seconds, too many for one file 
     000000001702.mail.damaged         a file in which an alert was damaged: it is kept after the others are sent
 
 The first line of a batch file lists the checksums of its alerts. They identify the intact alerts in a truncated or damaged file.
-Earlier releases count the lines from the end, and therefore ignore that line.
 """
 
 from __future__ import annotations

@@ -97,8 +97,8 @@ class Reloaded(msgspec.Struct, frozen=True):
     """Operations performed, in order."""
     problems: list[str] = []
     """Errors that this reload has caused. Its other changes are in effect."""
-    changes: list[Difference] | None = None
-    """Differences from the previous configuration. Older releases send neither this field nor ``findings``."""
+    changes: list[Difference] = []
+    """Differences from the previous configuration."""
     findings: list[str] = []
     """Errors, warnings and notes about the configuration file."""
     went_back: RollbackResult | None = None
@@ -117,10 +117,7 @@ class Reload(_Request[Reloaded], frozen=True, tag="reload"):
 
 
 class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
-    """Roll back to the previously active configuration. The configuration file is not modified.
-
-    This is a separate command because an older daemon would ignore an unknown field of ``reload`` and load the file.
-    """
+    """Roll back to the previously active configuration. The configuration file is not modified."""
 
     with_impact: bool = False
 
@@ -151,8 +148,8 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """Reasons why the list of operations may be incomplete."""
     findings: list[str] = []
     """Errors, warnings and notes about the configuration file."""
-    consequences: list[Consequence] | None = None
-    """Predicted client impact of the changes. Older releases send neither this field nor ``findings``."""
+    consequences: list[Consequence] = []
+    """Predicted client impact of the changes."""
     rejections: list[str] = []
     """Services that the data plane could not apply, with the causes. The reload would apply all other changes."""
     existing_problems: list[str] = []
@@ -211,7 +208,7 @@ class VerifiedReload(_Request[Verification], frozen=True, tag="verifiedreload"):
 
 
 class ClusterRollback(VerifiedReload, frozen=True, tag="clusterrollback"):
-    """Return every node to its previous configuration. It has its own tag, because an older daemon would ignore a field."""
+    """Return every node to its previous configuration."""
 
 
 class ReloadProgress(_Request[Verification], frozen=True, tag="reloadprogress"):
@@ -249,14 +246,12 @@ class SharedPeer(msgspec.Struct, frozen=True):
 
     address: str
     name: str
-    reads_staged_files: bool = False
     is_equal: bool = False
 
 
 class SharedFiles(msgspec.Struct, frozen=True):
-    """The addresses of the peers, and the files of this node's configuration. 0.3.0 sends only these two fields."""
+    """The files of this node's configuration, and the peers that get them."""
 
-    peers: list[str]
     files: list[SharedFile]
     nodes: list[SharedPeer] = []
     include_directories: list[str] = []
@@ -401,7 +396,7 @@ class TableAnswer(msgspec.Struct, frozen=True):
     table: TableView | None = None
     """The table after the changes, if the request had ``show`` or zeroed counters."""
     kinds: list[str] = []
-    """Machine-readable error type for each entry of ``refused``. Later releases may add types; older releases send none."""
+    """Machine-readable error type for each entry of ``refused``. Later releases may add types."""
 
 
 class Table(_Request[TableAnswer], frozen=True, tag="table"):
@@ -512,10 +507,7 @@ class Server(_Request[ServersSet], frozen=True, tag="server"):
 
 
 class ClusterServer(Server, frozen=True, tag="clusterserver"):
-    """Apply an override on this node, and then on all other ``directors``. If this node rejects it, nothing is changed.
-
-    This is a separate command because an older daemon would ignore an unknown field of ``server`` and change only itself.
-    """
+    """Apply an override on this node, and then on all other ``directors``. If this node rejects it, nothing is changed."""
 
 
 class PeerActivities(msgspec.Struct, frozen=True):

@@ -68,10 +68,7 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
     deny, allow, forget = (list(prefix) if name == action else [] for name in ACTIONS)
     request = schema.Access(deny=deny, allow=allow, forget=forget, limit=limit)
     listings = request_daemon(run_dir, request)
-    locked_out = list(listings.everybody_denied)
-    if not locked_out and listings.ended is None and not listings.allowed:
-        locked_out = versions  # older daemons report neither closed connections nor a lockout
-    if locked_out:
+    if locked_out := listings.everybody_denied:
         echo(f"relevo: warning: all {' and '.join(locked_out)} clients are now denied", err=True)
     if as_json:
         echo(json_of(listings))

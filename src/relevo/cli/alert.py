@@ -89,6 +89,4 @@ def _webhook_result(webhook: MailSnapshot) -> str:
     """Describe the webhook's response. Teams returns status 202 for any request, and status 303 may point to a login page."""
     if webhook.last_status in (HTTPStatus.ACCEPTED, HTTPStatus.SEE_OTHER):
         return f"received (HTTP {webhook.last_status}), which does not confirm delivery; check that the receiver shows the alert"
-    if not webhook.last_status:  # older daemons do not report the status
-        return "received, but the daemon does not report the HTTP status; check that the receiver shows the alert"
     return "accepted"

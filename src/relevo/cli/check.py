@@ -31,7 +31,7 @@ from relevo.host.files.host_facts import collect_host_facts
 from relevo.model import Configuration
 from relevo.model.extensions import expected_extensions
 from relevo.model.port_ranges import DEFAULT_EPHEMERAL_PORTS
-from relevo.observe.config_json import with_legacy_keys, without_secrets
+from relevo.observe.config_json import without_secrets
 
 STATUS_DIAGNOSTICS: Final = 5
 """The exit status for warnings and errors, as in ``keepalived -t``."""
@@ -132,7 +132,7 @@ def config(file: str, as_json: bool, schema: bool, config_id: str | None) -> Non
     compiled = compile_or_exit(file, config_id)
     for diagnostic in compiled.diagnostics.in_order():
         echo(render(diagnostic, compiled.sources) + "\n", err=True)
-    text = json_of(with_legacy_keys(without_secrets(compiled.configuration)))
+    text = json_of(without_secrets(compiled.configuration))
     echo(text if as_json else msgspec.json.format(text))
 
 

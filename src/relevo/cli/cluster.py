@@ -108,7 +108,7 @@ def _health_line(node: DirectorPeerSnapshot) -> str:
     if node.problems:
         more = f" (and {node.problems - 1} more)" if node.problems > 1 else ""
         parts.append(f"{state_text(node.level.upper())} {escape_unprintable(node.worst)}{more}")
-    elif node.level:  # older releases report neither the level nor the problems
+    elif node.level:  # it is empty until the node knows its health
         parts.append("all is well")
     return "; ".join(parts)
 

@@ -6,7 +6,6 @@ Numbering restarts with each daemon, so the request also contains ``started_at``
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
@@ -99,15 +98,10 @@ def _period_request(since: str, until: str) -> schema.Events:
 def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
     """Yield the stored events and, with ``follow``, new events indefinitely."""
     reply = request_daemon(run_dir, request)
-    since_at = -math.inf if request.since_at is None else request.since_at
-    until_at = math.inf if request.until_at is None else request.until_at
     last = 0  # the number of the last event received
     while True:
-        # Older daemons ignore the time range.
-        yield [event for event in reply.events if since_at <= event.at <= until_at]
+        yield reply.events
         last = reply.events[-1].number if reply.events else last
-        if last:  # later events are new, even if the clock is set back
-            since_at = -math.inf
         if not follow:
             return
         reply = _request_with_retry(run_dir, schema.Events(after=last, started_at=reply.started_at, wait_s=WAIT_S))

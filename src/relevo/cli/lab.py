@@ -26,7 +26,6 @@ import click
 import msgspec
 from click.shell_completion import CompletionItem
 
-from relevo.cli.options import RenamedOption
 from relevo.config import Severity, compile_text, render
 from relevo.daemon.config.compile_file import compile_file, flat_text
 from relevo.errors import LabError
@@ -75,8 +74,6 @@ def lab() -> None:
 _files = click.argument("files", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False))
 _backend = click.option(
     "--backend",
-    cls=RenamedOption,
-    deprecated_flag="--stage",
     type=click.Choice(["auto", "namespaces", "loopback"]),
     default="auto",
     show_default=True,
@@ -84,8 +81,6 @@ _backend = click.option(
 )
 _speed_up = click.option(
     "--speed-up",
-    cls=RenamedOption,
-    deprecated_flag="--hurry",
     type=click.FloatRange(1, 100),
     default=1.0,
     help="Divide delay_loop and persistence_timeout by this factor.",

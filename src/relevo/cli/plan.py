@@ -12,9 +12,8 @@ import click
 from relevo.api.client import request_daemon
 from relevo.api.schema import Plan, ReloadPlan
 from relevo.cli.keyword_names import consequence_in_keywords, difference_in_keywords, step_in_keywords
-from relevo.cli.options import PATH, RenamedOption, run_dir_option
+from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.errors import ControlError
 from relevo.model.reload import Consequence, Impact, Step, format_step
 from relevo.observe.config_diff import Difference
 from relevo.observe.plan_text import HEADINGS, format_subjects, pluralise
@@ -27,8 +26,6 @@ PARTLY_APPLIED: Final = 7
 @click.argument("file", type=PATH, default="")
 @click.option(
     "--rollback",
-    cls=RenamedOption,
-    deprecated_flag="--former",
     is_flag=True,
     help="Preview a rollback to the previous configuration.",
 )
@@ -50,8 +47,6 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
         raise click.UsageError("FILE cannot be combined with --rollback")
     # The daemon has a different working directory.
     reload = request_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=rollback, run_checks=True))
-    if rollback and reload.consequences is None:  # older daemons ignore ``former`` and plan the current file
-        raise rollback_unsupported()
     if as_json:
         echo(json_of(reload))
     else:
@@ -66,11 +61,6 @@ def _new_rejections(reload: ReloadPlan) -> list[str]:
 def print_problems(new: Sequence[str], existing: Sequence[str]) -> None:
     for problem in (*new, *(f"existing problem: {problem}" for problem in existing)):
         echo(f"relevo: {problem}", err=True)
-
-
-def rollback_unsupported() -> ControlError:
-    message = "cannot roll back: the running daemon is an older release that does not keep the previous configuration"
-    return ControlError(message, hint="nothing was changed; restart the daemon to upgrade it")
 
 
 def print_paragraphs(*paragraphs: list[str]) -> None:
@@ -105,7 +95,7 @@ def _show(reload: ReloadPlan) -> None:
 
 def plan_paragraphs(reload: ReloadPlan) -> list[list[str]]:
     """Format the changed settings, the operations, and the impact on clients."""
-    consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences or ()]
+    consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences]
     paragraphs = list(change_paragraphs(reload.changes, reload.steps))
     for impact, heading in HEADINGS.items():
         if lines := [f"  {format_subjects(each)}: {each.reason}" for each in consequences if each.impact is impact]:
@@ -115,13 +105,11 @@ def plan_paragraphs(reload: ReloadPlan) -> list[list[str]]:
 
 def _impact(reload: ReloadPlan) -> str:
     """Summarise the client impact. A reload is called harmless only if every change is known to be harmless."""
-    consequences = reload.consequences or ()
+    consequences = reload.consequences
     if _new_rejections(reload):
         return "Some services could not be applied"
     if reload.outages or affects_clients(consequences) or any(step.breaks for step in reload.steps):
         return "Clients would be affected"
-    if reload.consequences is None:
-        return "Client impact unknown: the daemon is an older release"
     if reload.problems:
         return "Client impact unknown: the plan is incomplete"
     return remaining_impact(consequences)

@@ -9,7 +9,7 @@ import click
 
 from relevo.api import schema
 from relevo.api.client import request_daemon
-from relevo.cli.options import RenamedOption, run_dir_option
+from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.cli.plan import (
     PARTLY_APPLIED,
@@ -18,11 +18,19 @@ from relevo.cli.plan import (
     print_paragraphs,
     print_problems,
     remaining_impact,
-    rollback_unsupported,
     summary,
 )
-from relevo.errors import ControlError, OutcomeUnknown, PartialReload
+from relevo.errors import OutcomeUnknown, PartialReload
 from relevo.observe.plan_text import pluralise
+
+
+def _serve_copy(context: click.Context, _: click.Parameter, client_format: int | None) -> None:
+    """``--copy`` runs this on each peer."""
+    if client_format is not None:
+        from relevo.cli.distribution.peer_process import serve
+
+        serve(client_format)
+        context.exit()
 
 
 @click.command()
@@ -31,9 +39,8 @@ from relevo.observe.plan_text import pluralise
 @click.option("--copy", is_flag=True, help="With --all-nodes: copy the file and its includes to the peers with ssh.")
 @click.option("--yes", is_flag=True, help="Remove a service, server or VIP that has clients, or overwrite a peer's edit.")
 @click.option("--force", is_flag=True, help="Accept new errors in the file and failed trials, and overwrite a peer's edit.")
-@click.option(
-    "--rollback", cls=RenamedOption, deprecated_flag="--former", is_flag=True, help="Roll back to the previous configuration."
-)
+@click.option("--rollback", is_flag=True, help="Roll back to the previous configuration.")
+@click.option("--serve-copy", type=int, hidden=True, is_eager=True, expose_value=False, callback=_serve_copy)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
 def reload(
@@ -73,10 +80,6 @@ def reload(
     except OutcomeUnknown as error:
         echo(f"relevo: {error}; the reload may still take effect, and relevo status shows its result", err=True)
         sys.exit(PARTLY_APPLIED)
-    except ControlError as error:
-        if rollback and str(error).startswith("unknown command"):  # older daemons have no error kind for this
-            raise rollback_unsupported() from error
-        raise
     if as_json:
         echo(json_of(reloaded))
     else:
@@ -88,7 +91,7 @@ def _show(reloaded: schema.Reloaded) -> None:
     echo(_summary(reloaded), err=True)
     for diagnostic in reloaded.findings:
         echo(diagnostic, err=True)
-    print_paragraphs(*change_paragraphs(reloaded.changes or (), reloaded.steps))
+    print_paragraphs(*change_paragraphs(reloaded.changes, reloaded.steps))
     print_problems(reloaded.problems, reloaded.existing_problems)
     if (rollback := reloaded.went_back) is not None:
         _show_rollback(rollback, was_active=_has_no_effect(reloaded))
@@ -104,14 +107,11 @@ def _show_rollback(rollback: schema.RollbackResult, *, was_active: bool) -> None
 
 
 def _has_no_effect(reloaded: schema.Reloaded) -> bool:
-    """An older daemon does not report its changes, so their absence proves nothing."""
-    return reloaded.changes is not None and not (reloaded.changes or reloaded.steps or reloaded.problems)
+    return not (reloaded.changes or reloaded.steps or reloaded.problems)
 
 
 def _summary(reloaded: schema.Reloaded) -> str:
     """Return the first line. A reload runs no trials, so the impact of a changed check is unknown."""
-    if reloaded.changes is None:
-        return "reloaded; the daemon is an older release and reports neither warnings nor changed settings"
     if _has_no_effect(reloaded):
         return "nothing to do"
     if disruptive := sum(bool(step.breaks) for step in reloaded.steps):

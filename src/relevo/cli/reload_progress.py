@@ -48,11 +48,6 @@ def reload_verified(run_dir: str | None, options: Options, *, as_json: bool) -> 
     except OutcomeUnknown as error:
         reason = f"{error}; a node rolls back by itself unless the change is confirmed"
         report = schema.Verification(result=VerificationResult.INCOMPLETE, reason=reason)
-    except ControlError as error:
-        if str(error).startswith("unknown command"):  # older daemons have no error kind for this
-            hint = "nothing was changed; restart the daemon to upgrade it"
-            raise ControlError("cannot run this reload: the running daemon is an older release", hint=hint) from error
-        raise
     echo(json_of(report) if as_json else report.describe())
     assert report.result is not None
     return _EXIT_STATUSES[report.result]
@@ -78,12 +73,8 @@ class _Command:
         shared = send_request(self._directory, schema.PrepareCopy(force=options.force))
         with Distribution(shared, Operator(has_terminal=self._has_terminal)) as distribution:
             self._distribution = distribution
-            try:
-                distribution.prepare(self._confirm, force=options.force)
-                started = send_request(self._directory, replace(request, stage=distribution.stage.number))
-            except (ControlError, KeyboardInterrupt):
-                distribution.restore()
-                raise
+            distribution.prepare(self._confirm, force=options.force)
+            started = send_request(self._directory, replace(request, stage=distribution.stage.number))
             return self._conclude(distribution, self._follow(started))
 
     def _conclude(self, distribution: Distribution, report: schema.Verification) -> schema.Verification:

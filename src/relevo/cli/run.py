@@ -37,7 +37,7 @@ EXIT_NO_CONFIGURATION: Final = 6
 @click.option(
     "--strict",
     is_flag=True,
-    help="Refuse a configuration with errors or warnings, except those that an earlier release accepted.",
+    help="Refuse a configuration with errors or warnings.",
 )
 @config_id_option
 def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool, strict: bool, config_id: str | None) -> None:

@@ -43,8 +43,6 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
 
     def get_completion_args(self) -> tuple[list[str], str]:
         """Return the complete arguments before the cursor, and the word that is being typed."""
-        if "COMP_LINE" not in os.environ:  # the shell still has the completion function of an older release
-            return super().get_completion_args()
         breaks = set(os.environ.get("COMP_WORDBREAKS", "")) & set(":=,")
         words = [""]
         for piece in _PIECE.findall(os.environ["COMP_LINE"].lstrip()):

@@ -81,8 +81,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     # Tracking comes last: an instance may track a virtual server, and its sync group determines which weights apply.
     groups = sync_groups(root, defaults, {instance.name for instance in built})
     built = with_group_settings(built, instances.blocks, groups)
-    with root.diagnostics.advisory():
-        static = static_interfaces(root, defaults.effective(DEFAULT_INTERFACE), instances.blocks)
+    static = static_interfaces(root, defaults.effective(DEFAULT_INTERFACE), instances.blocks)
     built = with_trackers(built, instances.blocks, groups, trackers, virtual_servers, positions, static)
     virtual_servers = with_unique_names(virtual_servers, root.given(SERVICES, []), built, [group for group, _ in groups])
     check_iptables_chains(defaults, built)

@@ -52,7 +52,7 @@ class PlaneCleanup(Component):
         """Restore the sysctls of a killed supervisor. The components set those again that they need."""
         record = original_settings.record_path(self._runtime, original_settings.SUPERVISOR)
         try:
-            # Releases up to 0.2.0 wrote no records, and a container may have a new run directory.
+            # A container may have a new run directory.
             self._has_lost_records = not record.exists() and self.daemon.state.exists(StateName.MARKER)
             original_settings.open_record(record)
             sysctl.restore_recorded()

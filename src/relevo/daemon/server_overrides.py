@@ -133,8 +133,6 @@ class ServerOverrides:
                 adopted.append(theirs)
                 if str(theirs) != str(ours or ServerMode.READY):
                     self._log(theirs, f", obtained from {peer}")
-            elif str(ours) == str(theirs):  # 0.2.0 does not store that a command was for all nodes
-                adopted.append(replace(ours, all_nodes=True))
         self._execute(adopted)
 
     def _last_commands(self) -> dict[tuple[str, str], ServerOverride]:

@@ -24,6 +24,7 @@ from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host import visibility
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.files import track_files
+from relevo.host.files.text_file import InvalidText
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
 from relevo.host.processes.run_command import CommandResult, Outcome, run_with_last_line
@@ -255,7 +256,11 @@ class TrackersComponent(Component):
             doubt = f"{file.path} is treated as missing, but PrivateTmp hides the host's {directory}; move the file to /run"
         if self.trackers.needs_directory(file.name) and not os.path.isdir(os.path.dirname(file.path) or os.curdir):
             return self.trackers.cannot_observe(TrackerKind.FILE, file.name, f"the directory of {file.path} does not exist")
-        return self.trackers.file_read(file.name, read_number(file.path), doubt, exists=exists)
+        try:
+            number = read_number(file.path)
+        except InvalidText as error:
+            return self.trackers.cannot_observe(TrackerKind.FILE, file.name, f"cannot read {file.path}: {error}")
+        return self.trackers.file_read(file.name, number, doubt, exists=exists)
 
     def _watch_processes(self, effect: WatchProcesses) -> None:
         if not effect.processes:

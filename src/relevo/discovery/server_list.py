@@ -19,7 +19,7 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, Final
 
-from relevo.host.files.decode_bom_and_newlines import decode_text_file
+from relevo.host.files.text_file import decode_text_file
 from relevo.model.discovery import Answer, FoundServer, with_problem
 from relevo.model.endpoint import Endpoint
 

@@ -39,7 +39,7 @@ from relevo.wire.cluster.heartbeat import HeartbeatMessage, InstanceStatus
 HEARTBEAT_INTERVAL_S: Final = 0.1
 """Seconds between heartbeats to a peer that has sent a heartbeat itself."""
 DISCOVERY_INTERVAL_S: Final = 1.0
-"""Seconds between heartbeats to a peer that has never sent one: keepalived, an older release, or a host that is off."""
+"""Seconds between heartbeats to a peer that has never sent one: keepalived, or a host that is off."""
 OVERDUE_S: Final = 0.12
 """Seconds after a peer's heartbeat at which its next one is overdue."""
 POLL_INTERVAL_S: Final = 0.01

@@ -150,18 +150,12 @@ class SyncPeers:
     @property
     def _peers_have_table(self) -> bool:
         """Whether every verified peer has this node's table, apart from batches that can still be resent."""
-        resendable = len(self._unacked) if self._all_support_resend else 0
-        return self.acked > 0 and self.sent - self.acked <= resendable
+        return self.acked > 0 and self.sent - self.acked <= len(self._unacked)
 
     def is_settled(self, now: float) -> bool:
         """Return whether this node is in contact with its peers, and none of them may have connections that it is missing."""
         peers = self.peers.values()
         return bool(peers) and all(peer.state in (PEER, SYNCED) and now - peer.received_at < OVERDUE_S for peer in peers)
-
-    @property
-    def _all_support_resend(self) -> bool:
-        """Whether all peers support retransmission. It is multicast, and older releases miscount a repeated batch."""
-        return all(peer.resends for peer in self.peers.values() if peer.state is not UNVERIFIED)
 
     # -- receiving and sending ---------------------------------------------------------------------------------
 
@@ -190,7 +184,7 @@ class SyncPeers:
         """Update the peer's counters from a message, and return the message's symbol."""
         match body:
             case Hello(master=master, sent=sent, seen=seen):
-                peer.resends, peer.behind, peer.busy = body.resends, body.behind, body.busy
+                peer.behind, peer.busy = body.behind, body.busy
                 peer.batches.expect(sent, now)
                 acked = dict(seen)
                 if self.session not in acked:
@@ -217,10 +211,10 @@ class SyncPeers:
 
     def _lags(self, peer: Peer, grace_s: float, now: float) -> bool:
         """Return whether batches are missing, apart from those first requested less than ``grace_s`` ago."""
-        return peer.batches.lag > 0 and not (self._all_support_resend and peer.batches.missing_s(now) < grace_s)
+        return peer.batches.lag > 0 and peer.batches.missing_s(now) >= grace_s
 
     def _request_missing(self, peer: Peer, now: float) -> list[Effect]:
-        if peer.state not in (SYNCING, SYNCED) or not self._all_support_resend:
+        if peer.state not in (SYNCING, SYNCED):
             return []
         numbers = peer.batches.to_request(now)
         return [self._send(RetransmitRequest(peer.session, numbers))] if numbers else []
@@ -234,7 +228,7 @@ class SyncPeers:
     def _hello(self) -> Send:
         seen = tuple((peer.session, peer.batches.received_up_to) for peer in self.peers.values())
         running, load = self._running is not None, self._load
-        return self._send(Hello(self.master, self.sent, seen, running, resends=True, behind=load.behind, busy=load.busy))
+        return self._send(Hello(self.master, self.sent, seen, running, behind=load.behind, busy=load.busy))
 
     def _send(self, body: Body) -> Send:
         self._sequence += 1
@@ -294,7 +288,7 @@ class SyncPeers:
 
     def _import(self, peer: Peer, entries: Entries, now: float) -> list[Effect]:
         was_missing = peer.batches.record(entries.number, now)
-        if peer.state is PEER or not peer.resends:
+        if peer.state is PEER:
             batches = [entries.ipvs_message]
         else:  # a batch that was resent for another node would restore outdated states
             batches = peer.batches.in_order(entries.number, entries.ipvs_message) if was_missing else []
@@ -317,7 +311,7 @@ class SyncPeers:
         return self._queue_sync(StartSync(full=True, half_open=False))
 
     def _resend(self, peer: Peer, missing: RetransmitRequest, now: float) -> list[Effect]:
-        if missing.session != self.session or not self._all_support_resend:
+        if missing.session != self.session:
             return []
         first = self.sent - len(self._unacked) + 1
         return [
@@ -423,7 +417,6 @@ class Peer(msgspec.Struct):
     """The source address of its last message."""
     received_at: float
     state: State = UNVERIFIED
-    resends: bool = False
     """Whether its hellos announce support for ``RetransmitRequest``."""
     behind: bool = False
     """Whether its last hello announced connections that it has not sent yet."""

@@ -55,7 +55,7 @@ class ReloadCommand(msgspec.Struct, frozen=True, array_like=True, tag="reload"):
     action: ReloadAction
     by: str = ""
     stage: int = 0
-    """Selects the files that ``--copy`` has staged on the receiver. 0.3.0 ignores this field and the following ones."""
+    """Selects the files that ``--copy`` has staged on the receiver."""
     force: bool = False
     rollback: bool = False
     is_node_specific: bool = False
@@ -75,14 +75,14 @@ class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
     sections_before: tuple[int, ...] = ()
     sections_after: tuple[int, ...] = ()
     """The keyed digests of the running and the planned configuration, as in ``Hello.sections``."""
-    supports_options: bool = False
-    """Whether the node understands ``stage``, ``force`` and ``rollback``. It is set while the node is ready for a change."""
+    supports_options: bool = True
+    """Without it, 0.4.0 refuses a rollback, and installs its copies before they are verified."""
     summary: str = ""
     """The names of the changed blocks."""
     busy_removals: str = ""
     """The services, servers and VIPs with clients that the change removes."""
     keys: tuple[int, ...] = ()
-    """The keyed digests of the running and of the planned keys. 0.3.0 omits them, also from the sections."""
+    """The keyed digests of the running and of the planned keys."""
 
 
 class SetOverride(msgspec.Struct, frozen=True, array_like=True, tag="override"):
@@ -135,7 +135,6 @@ class ShareConnections(msgspec.Struct, frozen=True, array_like=True, tag="connec
 class SharingRefusal(enum.StrEnum):
     """The values of ``Outcome.error`` for ``ShareConnections``, apart from those of an unreachable peer."""
 
-    OLDER_RELEASE = "it runs an older release"
     NOT_CONFIGURED = "it does not have reset_connections for this VIP"
     OUT_OF_SEQUENCE = "it lacks earlier changes"
     INVALID = "it rejects the list as invalid or too long"

@@ -122,27 +122,20 @@ class WriterClaim(msgspec.Struct, frozen=True, array_like=True):
     service: int
     server: int
     rank: int
+    unused_term: Term
+    """It keeps the position of the following fields. No node reads it."""
     term: Term
-    """The term for release 0.2.0, which lacks the following fields. It is one lower while the selection is provisional."""
-    actual_term: Term | None = None
     changes: Annotated[int, msgspec.Meta(ge=0, le=MAX_CHANGES)] = 0
     outdated: tuple[int, ...] = ()
     """The digests of the outdated servers, for a peer that has not seen them beside the writer."""
 
     @classmethod
     def of(cls, service: int, server: int, rank: Rank, version: WriterVersion, outdated: tuple[int, ...] = ()) -> WriterClaim:
-        term = max(version.term - 1, 0) if version.is_provisional else version.term
-        return cls(service, server, rank.value, term, version.term, version.changes, outdated)
-
-    @property
-    def is_legacy(self) -> bool:
-        return self.actual_term is None
+        return cls(service, server, rank.value, 0, version.term, version.changes, outdated)
 
     @property
     def version(self) -> WriterVersion:
-        if self.actual_term is not None:
-            return WriterVersion(self.actual_term, self.changes)
-        return WriterVersion(self.term) if self.term else WriterVersion().changed()
+        return WriterVersion(self.term, self.changes)
 
     def precedence(self) -> tuple[int, ...]:
         return *self.version.precedence(), self.rank, self.server

@@ -250,7 +250,7 @@ def _missing_from(peer: DirectorPeerSnapshot, names: Iterable[str]) -> list[str]
 
 
 def _is_critical_without_report(peer: DirectorPeerSnapshot) -> bool:
-    """A peer of 0.2.0, or one whose balancer does not respond, reports only the level of its worst problem."""
+    """A peer whose balancer does not respond reports only the level of its worst problem."""
     return peer.readiness is None and peer.level == Level.CRITICAL
 
 

@@ -102,7 +102,7 @@ def _reporting_peer(report: DirectorPeerSnapshot, snapshot: Snapshot) -> Node:
         role = Role.FAULT
     elif service is not None and service.lacks_role:
         role = Role.STANDBY if service.state == LocalServiceState.OTHER_ROLE else Role.FAULT
-    elif report.masters or not report.level:  # the first release reports neither its health nor its instances
+    elif report.masters or not report.level:
         role = Role.UNKNOWN
     elif instances:
         role = Role.BACKUP

@@ -9,7 +9,7 @@ takeover's ``Reason``, and is updated as evidence arrives. Each source takes pre
     ICMP, for unicast peers     no VRRP daemon on the host          no VRRP daemon on the host
     hellos (``directors``)      the reported cause                  the reported cause; daemon alive; network partition
 
-keepalived and older releases report no cause, so the last row does not apply to them. Times are monotonic.
+keepalived reports no cause, so the last row does not apply to it. Times are monotonic.
 """
 
 from __future__ import annotations

@@ -734,8 +734,6 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the kernel has stopped updating the traffic counters (``net.ipv4.vs.run_estimation`` is 0)."""
     plane_attachments: tuple[str, ...] = ()
     """Attachment points of the data plane (interfaces and hooks), as text."""
-    plane_notes: tuple[str, ...] = ()
-    """Alias of ``plane_attachments``, kept for compatibility with the first release."""
     plane_lacks: tuple[str, ...] = ()
     """Configured features that the data plane does not support on this host."""
     slow_listing: bool = False

@@ -122,7 +122,7 @@ def _problems(whole: Snapshot, selected: Snapshot, resolved: Resolved, matches: 
     hidden = [problem for problem in derived_problems(whole) if problem.kind not in SERVER_KINDS and is_hidden(problem)]
     subjects = subjects_of(whole, resolved)
     subjects.update(subject for virtual in selected.balancer.services for subject in service_subjects(virtual))
-    # An older daemon or worker reports no owners. The subject of most of its problems is the text of their owner.
+    # A problem without owners is matched by its subject.
     texts = {text for subject in subjects for text in (str(subject), subject.name)}
 
     def is_relevant(problem: Problem) -> bool:

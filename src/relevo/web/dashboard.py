@@ -22,7 +22,6 @@ from starlette.routing import BaseRoute, Route
 
 from relevo.errors import ControlError
 from relevo.web.access_control import COOKIE, AccessPolicy, Permission
-from relevo.web.api.events import NO_BUFFER
 from relevo.web.daemon_client import Daemon, EventCache, SnapshotCache
 from relevo.web.http_bodies import compress, read_body
 from relevo.web.i18n import LANGUAGES
@@ -46,8 +45,6 @@ MIN_GZIP_BYTES: Final = 500
 """Minimum size in bytes of a page or live update that is compressed."""
 GZIP_LEVEL: Final = 6
 """Compression level for live updates, which are short and are sent every second."""
-RELOAD_PAGE: Final = '<meta http-equiv="refresh" content="0">'
-"""A fragment that makes a browser reload the page."""
 
 
 class Dashboard:
@@ -67,8 +64,6 @@ class Dashboard:
         return [
             *(Route(path, self._page) for path in PAGES),
             Route("/changes", self._changes),
-            Route("/wiring", self._legacy_topology),
-            Route("/live", self._legacy_stream),
             *self._actions.routes(),
             Route("/login", self._login, methods=["GET", "POST"]),
             Route("/logout", self._logout, methods=["POST"]),
@@ -116,17 +111,6 @@ class Dashboard:
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
         body, headers = msgspec.json.encode(changes), {"Cache-Control": "no-store"}
         return compress(request, Response(body, media_type="application/json", headers=headers), MIN_GZIP_BYTES, GZIP_LEVEL)
-
-    async def _legacy_stream(self, request: Request) -> Response:
-        """Make the open pages of an older release reload: they expect server-sent events at this path."""
-        if not has_permission(request.scope, Permission.READ):
-            return error_response(HTTPStatus.UNAUTHORIZED, "sign-in required")
-        parts = dict.fromkeys(("node", "service", "server", "latest", "wiring"), RELOAD_PAGE)
-        return Response(b"data: %s\n\n" % msgspec.json.encode(parts), media_type="text/event-stream", headers=NO_BUFFER)
-
-    async def _legacy_topology(self, _: Request) -> Response:
-        """Keep bookmarks of an older release working. The cluster page has the diagram."""
-        return RedirectResponse("/cluster", HTTPStatus.SEE_OTHER)
 
     # -- sign-in, language and static files ------------------------------------------------------------------------
 

@@ -3,14 +3,14 @@
 ``translate`` handles fixed labels, and ``translate_message`` handles status messages with values. Names, and text that comes from
 servers or the operating system, are not translated.
 
-Translations are gettext catalogues, ``locale/LANGUAGE/LC_MESSAGES/relevo.po``. Python's ``gettext`` reads only compiled files, so
-this module parses the source format, and no build step is needed.
+Translations are gettext catalogues, ``locale/LANGUAGE/LC_MESSAGES/relevo.po``. ``make docs`` compiles each into the ``relevo.mo``
+beside it.
 """
 
 from __future__ import annotations
 
-import json
-import re
+import gettext
+import io
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -23,22 +23,8 @@ LANGUAGES: Final = ("en", "es")
 MAX_TAGS: Final = 20
 """Maximum number of ``Accept-Language`` tags to parse. Browsers send a few, but a header can hold thousands."""
 LOCALE: Final = Path(__file__).with_name("locale")
-_ENTRY: Final = re.compile(r'^msgid ((?:".*"\s*)+)^msgstr ((?:".*"\s*)+)', re.MULTILINE)
-
-
-def parse_catalogue(text: str) -> dict[str, str]:
-    """Return the msgid/msgstr pairs of a PO file, without the header and untranslated entries. Flags are ignored."""
-    pairs = ((_unquote(msgid), _unquote(msgstr)) for msgid, msgstr in _ENTRY.findall(text))
-    return {msgid: msgstr for msgid, msgstr in pairs if msgid and msgstr}
-
-
-def _unquote(lines: str) -> str:
-    """Join the quoted lines of a PO string. JSON has the same escapes for quotes, backslashes, tabs and newlines."""
-    return "".join(json.loads(line) for line in lines.split("\n") if line.strip())
-
-
 CATALOGUES: Final = {
-    language: parse_catalogue(release_archive.read_bytes(LOCALE / language / "LC_MESSAGES" / "relevo.po").decode())
+    language: gettext.GNUTranslations(io.BytesIO(release_archive.read_bytes(LOCALE / language / "LC_MESSAGES" / "relevo.mo")))
     for language in LANGUAGES
     if language != "en"
 }
@@ -47,7 +33,9 @@ CATALOGUES: Final = {
 
 def translate(text: str, language: str) -> str:
     """Translate a text. A text without a translation is returned unchanged."""
-    return CATALOGUES.get(language, {}).get(text, text)
+    if not text or language not in CATALOGUES:  # the key of the catalogue's header is empty
+        return text
+    return CATALOGUES[language].gettext(text)
 
 
 def translate_message(message: Sentence | Reason | str, language: str) -> str:

@@ -14,7 +14,7 @@ from tests.unit.observe.snapshots import SHOWN
 
 @pytest.mark.parametrize(
     ("status", "message"),
-    [(200, "accepted\n"), (202, "received (HTTP 202), "), (303, "received (HTTP 303), "), (0, "received, but ")],
+    [(200, "accepted\n"), (202, "received (HTTP 202), "), (303, "received (HTTP 303), ")],
 )
 def test_webhook_result_depends_on_the_http_status(status: int, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     after = replace(SHOWN, mail=MailSnapshot(delivered=1), webhook=MailSnapshot(delivered=1, last_status=status))

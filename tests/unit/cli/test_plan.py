@@ -1,4 +1,4 @@
-"""The output of ``relevo plan`` and ``relevo reload``, including replies from an older daemon."""
+"""The output of ``relevo plan`` and ``relevo reload``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.cli import plan, reload
-from relevo.errors import ControlError, PartialReload
+from relevo.errors import PartialReload
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact, Step, StepAction
 from relevo.observe.config_diff import Difference
@@ -42,7 +42,6 @@ DISRUPTIVE = Step(StepAction.DELETE_SERVER, "s", "", "5 connections")
         (plan_with(Impact.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
         (plan_with(Impact.HAPPENS, Impact.NOT_KNOWN), "0 operations. Clients would be affected."),
         (plan_with(steps=[DISRUPTIVE]), "1 operation. Clients would be affected."),
-        (schema.ReloadPlan(changes=[CHANGE]), "0 operations. Client impact unknown: the daemon is an older release."),
     ],
 )
 def test_first_line_of_a_plan_has_the_counts_and_only_the_known_impact(monkeypatch, planned, expected):
@@ -74,7 +73,6 @@ def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch)
             schema.Reloaded(changes=[], problems=["a crash"]),
             "Reloaded with 1 error: 0 changes, 0 operations. Client impact unknown.\nrelevo: a crash",
         ),
-        (schema.Reloaded(), "reloaded; the daemon is an older release and reports neither warnings nor changed settings"),
     ],
 )
 def test_reload_prints_its_result_first(monkeypatch, reloaded, expected):
@@ -113,10 +111,3 @@ def test_rollback_after_a_failed_verification_claims_neither_a_change_nor_that_a
     assert "is already active" in output
     assert "Rolled back" not in output
     assert "fix it before the next reload, which" in output
-
-
-@pytest.mark.parametrize(
-    ("module", "answer"), [(reload, ControlError("unknown command 'reloadformer'; known: reload")), (plan, schema.ReloadPlan())]
-)
-def test_rollback_with_an_older_daemon_is_an_error(monkeypatch, module, answer):
-    assert "does not keep the previous configuration" in str(run(monkeypatch, module, answer, "--rollback").exception)

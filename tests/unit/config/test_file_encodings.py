@@ -43,7 +43,6 @@ ENCODINGS = {
     "with BOM": lambda text: codecs.BOM_UTF8 + text.encode(),
     "Windows": lambda text: text.replace("\n", "\r\n").encode(),
     "old Mac": lambda text: text.replace("\n", "\r").encode(),
-    "UTF-16": lambda text: codecs.BOM_UTF16_LE + text.replace("\n", "\r\n").encode("utf-16-le"),
     "Latin-1": lambda text: text.replace("secret", "größe").encode("latin-1"),
 }
 each_encoding = pytest.mark.parametrize("saved", ENCODINGS.values(), ids=ENCODINGS)

@@ -45,20 +45,22 @@ def names_read_by_the_program() -> set[str]:
 
 READ_BY_CLIENTS = {("AccessListSummary", "widened")}
 """Response fields that only API clients read: the CLI computes this one before it sends the request."""
+READ_BY_THE_RELEASE = {("WriterClaim", "unused_term"), ("Hello", "decodes_connections"), ("NodeProgress", "supports_options")}
+"""Fields of messages that a peer of 0.4.0 requires."""
 READ_THROUGH_PROPERTIES = {
     ("VirtualServer", "namesakes"),
     ("Directors", "heartbeat_timeout_s"),
     ("ConnectionFilter", "virtual_last_port"),
     ("GlobalDefs", "fence_timeout_s"),
     ("VirtualServer", "separate_ports"),
-    ("WriterClaim", "actual_term"),
     ("BackupBlock", "check_count"),
 }
 """Fields that are read through the model: by ``name``, ``detection_s``, ``predicate``, ``effective_fence_timeout_s``,
-``version``, ``checks_of_block`` and the module ``port_ranges``."""
+``checks_of_block`` and the module ``port_ranges``."""
 FIELDS = sorted(
     {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__}
     - READ_BY_CLIENTS
+    - READ_BY_THE_RELEASE
     - READ_THROUGH_PROPERTIES
 )
 

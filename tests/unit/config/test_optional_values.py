@@ -13,7 +13,6 @@ def test_vrrp_strict_reads_its_value(word, is_on):
     result = with_instance("authentication {\nauth_type PASS\nauth_pass secret\n}", f"global_defs {{\nvrrp_strict {word}\n}}")
     (found,) = result.configuration.vrrp_instances
     assert (found.accept, found.authentication is not None) == (not is_on, not is_on)
-    assert is_on or result.diagnostics.strict_failure() is None
 
 
 @pytest.mark.parametrize(("word", "is_on"), VALUES)
@@ -21,7 +20,7 @@ def test_no_checker_emails_and_set_supplementary_groups_read_their_values(word, 
     result = with_globals(f"no_checker_emails {word}\nset_supplementary_groups {word}")
     settings = result.configuration.global_defs
     assert (settings.no_checker_emails, settings.processes.supplementary_groups) == (is_on, is_on)
-    assert (len(result.diagnostics), result.diagnostics.strict_failure()) == (2 * (word == "1"), None)
+    assert len(result.diagnostics) == 2 * (word == "1")
 
 
 def test_off_is_reported_where_keepalived_reads_it_as_on():
@@ -32,7 +31,6 @@ def test_off_is_reported_where_keepalived_reads_it_as_on():
         f"warning: '{keyword} off' means off in Relevo, but on in keepalived"
         for keyword in ("check_unicast_src", "v3_checksum_as_v2")
     ]
-    assert result.diagnostics.strict_failure() is None
 
 
 def test_net_namespace_ipvs_prevents_a_strict_start():
@@ -44,4 +42,4 @@ def test_vrrp_iptables_is_a_warning_only_if_packets_are_dropped():
     assert messages(with_instance("", outside)) == []
     result = with_instance("no_accept", outside)
     (warning,) = result.diagnostics
-    assert (warning.severity, warning.keyword, result.diagnostics.strict_failure()) == ("warning", "vrrp_iptables", None)
+    assert (warning.severity, warning.keyword) == ("warning", "vrrp_iptables")

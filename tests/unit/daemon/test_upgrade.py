@@ -88,22 +88,3 @@ def test_alerts_reloads_and_worker_restarts_use_the_running_release(tmp_path: Pa
             assert VIRTUAL in page.read().decode()
         assert send_request(tmp_path / "run", schema.Plan()).refused == ""
         assert send_request(tmp_path / "run", schema.Reload()).problems == []
-
-
-@pytest.mark.parametrize(
-    "commit", ["7799f04c", pytest.param("9807ef2e", marks=pytest.mark.full), pytest.param("14aa8ccd", marks=pytest.mark.full)]
-)
-def test_daemon_of_an_earlier_release_sends_alerts_with_the_files_of_this_one(
-    commit: str, tmp_path: Path, served_port: int
-) -> None:
-    archive = subprocess.run(["git", "-C", PACKAGE.parents[1], "archive", f"{commit}:src"], capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"commit {commit} is not in this clone")
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
-    with daemon(tmp_path, served_port) as inbox:
-        with real_server(SECOND, served_port):
-            until(lambda: serves(served_port) == {FIRST, SECOND}, "both servers")
-            shutil.rmtree(tmp_path / "relevo")
-            shutil.copytree(PACKAGE, tmp_path / "relevo")
-        until(lambda: is_reported_down(inbox), "the alert")
-    assert "mail process" not in (tmp_path / "log").read_text()

@@ -8,10 +8,9 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from relevo.fsm.sync_batches import MAX_UNACKED, BatchTracker
-from relevo.fsm.sync_peers import MAX_PEERS, PEER_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
+from relevo.fsm.sync_peers import MAX_PEERS, PEER_TIMEOUT_S, RESEND_GRACE_S, RESEND_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
 from relevo.fsm.sync_states import (
     Import,
     InSync,
@@ -46,17 +45,15 @@ BODY = {
 
 
 class OnePeer:
-    """A state machine with one peer, after messages of the given symbols. Without ``resends`` the peer runs an older release."""
+    """A state machine with one peer, after messages of the given symbols."""
 
-    def __init__(self, *symbols, resends=False):
-        self.resends = resends
+    def __init__(self, *symbols):
         self.machine = SyncPeers(US, 51, 0.0)
         self.numbers = itertools.count(1)
         for symbol in symbols:
             self.receive(BODY[symbol])
 
     def receive(self, body, now=0.0):
-        body = replace(body, resends=self.resends) if isinstance(body, Hello) else body
         message = Message(THEM, 51, next(self.numbers), body)
         return self.machine.receive(MessageReceived(message, "192.0.2.2"), now)
 
@@ -91,6 +88,8 @@ def test_transition_table_is_consistent():
 
 def test_every_transition_is_exercised(monkeypatch):
     def feed(one, symbol):
+        if symbol is Symbol.HELLO_LAG and one.state is State.SYNCED:
+            one.peer.batches.expect(9, -RESEND_GRACE_S)
         one.receive(BODY[symbol])
 
     exercise_transitions(monkeypatch, SyncPeers, BUILDERS, feed)
@@ -122,7 +121,7 @@ def test_messages_of_unverified_peer_are_rejected(symbol):
 
 def test_unverified_peer_gets_one_immediate_hello():
     one = OnePeer()
-    assert bodies(one.receive(Hello(False, 0))) == [Hello(False, 0, ((THEM, 0),), resends=True)]
+    assert bodies(one.receive(Hello(False, 0))) == [Hello(False, 0, ((THEM, 0),))]
     assert one.receive(Hello(False, 0)) == []
 
 
@@ -193,21 +192,22 @@ def test_replayed_sessions_cannot_lock_out_a_peer():
 
 def test_a_backup_requests_a_resync_from_a_master_and_is_in_sync_when_it_is_complete():
     one = OnePeer()
-    assert bodies(one.receive(Hello(True, 40, KNOWN))) == [Hello(False, 0, ((THEM, 0),), resends=True), ResyncRequest(THEM)]
+    assert bodies(one.receive(Hello(True, 40, KNOWN))) == [Hello(False, 0, ((THEM, 0),)), ResyncRequest(THEM)]
     for number in (41, 43, 42):
-        assert one.receive(Entries(number, b"m")) == [Import(b"m")]
+        assert one.receive(Entries(number, b"m"))[0] == Import(b"m")
     effects = one.receive(ResyncEnd(41, 43))
-    assert bodies(effects) == [Hello(False, 0, ((THEM, 43),), resends=True)]
+    assert bodies(effects) == [Hello(False, 0, ((THEM, 43),))]
     assert effects[-1] == InSync(True)
 
 
 @pytest.mark.parametrize("numbers", [(10, 12), (11, 12)], ids=["with-a-gap", "begun-before-the-request"])
-def test_an_incomplete_resync_is_requested_again_after_the_next_hello(numbers):
+def test_an_incomplete_resync_is_requested_again_if_no_batch_is_resent(numbers):
     one = OnePeer(Symbol.HELLO_LAG)
     for number in numbers:
         one.receive(Entries(number, b"m"))
     assert one.receive(ResyncEnd(10, 12)) == []
-    assert bodies(one.receive(Hello(True, 12, KNOWN))) == [ResyncRequest(THEM)]
+    assert ResyncRequest(THEM) not in bodies(one.receive(Hello(True, 12, KNOWN), RESEND_TIMEOUT_S - 1))
+    assert bodies(one.receive(Hello(True, 12, KNOWN), RESEND_TIMEOUT_S)) == [ResyncRequest(THEM)]
 
 
 def test_a_resync_of_a_hundred_thousand_messages_completes():
@@ -232,30 +232,30 @@ def test_a_resync_whose_end_arrives_early_completes_with_its_last_message():
     one = OnePeer(Symbol.HELLO_LAG)
     one.receive(Entries(11, b"m"))
     one.receive(ResyncEnd(10, 12))
-    assert one.receive(Entries(10, b"m")) == [Import(b"m")]
+    assert InSync(True) not in one.receive(Entries(10, b"m"))
     assert one.receive(Entries(12, b"m"))[-1] == InSync(True)
 
 
-def test_a_hello_reveals_a_lost_message_and_the_next_one_leads_to_a_resync_request():
+def test_a_hello_reveals_a_lost_message():
     one = BUILDERS[State.SYNCED]()
     one.receive(Entries(1, b"m"))
     assert one.receive(Hello(True, 1, KNOWN)) == []
-    assert one.receive(Hello(True, 2, KNOWN)) == [InSync(False)]
-    assert bodies(one.receive(Hello(True, 2, KNOWN))) == [ResyncRequest(THEM)]
+    assert bodies(one.receive(Hello(True, 2, KNOWN))) == [RetransmitRequest(THEM, (2,))]
 
 
 def test_a_message_that_arrives_after_its_hello_closes_the_gap():
     one = BUILDERS[State.SYNCED]()
     one.receive(Hello(True, 1, KNOWN))
-    one.receive(Entries(1, b"m"))
-    assert one.receive(Hello(True, 1, KNOWN)) == [InSync(True)]
+    assert one.receive(Hello(True, 1, KNOWN), RESEND_GRACE_S)[-1] == InSync(False)
+    one.receive(Entries(1, b"m"), RESEND_GRACE_S)
+    assert one.receive(Hello(True, 1, KNOWN), RESEND_GRACE_S) == [InSync(True)]
 
 
 def test_resync_is_requested_again_if_master_runs_no_sync():
     one = OnePeer(Symbol.HELLO_CURRENT)
-    assert one.receive(Hello(True, 9, KNOWN), 2.9) == one.receive(Hello(True, 9, KNOWN, sync_running=True), 3.0) == []
-    assert one.receive(Hello(True, 9, KNOWN), 5.9) == []
-    assert bodies(one.receive(Hello(True, 9, KNOWN), 6.0)) == [ResyncRequest(THEM)]
+    assert one.receive(Hello(True, 0, KNOWN), 2.9) == one.receive(Hello(True, 0, KNOWN, sync_running=True), 3.0) == []
+    assert one.receive(Hello(True, 0, KNOWN), 5.9) == []
+    assert bodies(one.receive(Hello(True, 0, KNOWN), 6.0)) == [ResyncRequest(THEM)]
 
 
 def test_live_entries_do_not_complete_a_resync():
@@ -274,7 +274,7 @@ def test_master_imports_and_requests_the_table_of_a_second_master():
 
 def test_peer_that_has_removed_this_node_gets_one_immediate_hello():
     one = OnePeer(Symbol.HELLO_PEER)
-    assert bodies(one.receive(Hello(True, 0))) == [Hello(False, 0, ((THEM, 0),), resends=True)]
+    assert bodies(one.receive(Hello(True, 0))) == [Hello(False, 0, ((THEM, 0),))]
     assert one.receive(Hello(True, 0)) == []
 
 
@@ -304,9 +304,9 @@ def test_every_peer_must_be_synced_and_recent_and_only_verified_ones_must_acknow
 def test_change_of_role_and_running_sync_are_announced_in_numbered_hellos():
     machine = SyncPeers(US, 51, 0.0)
     assert machine.receive(SetMaster(False), 0.0) == []
-    assert machine.receive(SetMaster(True), 0.0) == [Send(Message(US, 51, 1, Hello(True, 0, resends=True)))]
+    assert machine.receive(SetMaster(True), 0.0) == [Send(Message(US, 51, 1, Hello(True, 0)))]
     machine.receive(PrepareFailover(), 0.0)
-    assert machine.expire(0.0) == [Send(Message(US, 51, 3, Hello(True, 0, sync_running=True, resends=True)))]
+    assert machine.expire(0.0) == [Send(Message(US, 51, 3, Hello(True, 0, sync_running=True)))]
 
 
 def test_requests_share_a_resync_and_one_that_arrives_during_it_gets_another():
@@ -326,12 +326,12 @@ def test_request_during_resync_for_another_node_waits_for_next_resync():
     """A resync may take many hellos; a request at each of them would keep the master sending for ever."""
     one = OnePeer(Symbol.HELLO_CURRENT)
     for second in range(10):
-        assert bodies(one.receive(Hello(True, 5 + second, KNOWN, sync_running=True), float(second))) == []
+        assert ResyncRequest(THEM) not in bodies(one.receive(Hello(True, 5 + second, KNOWN, sync_running=True), float(second)))
     one.receive(Entries(15, b"m"))
-    assert one.receive(ResyncEnd(3, 15), 10.0) == [], "it began before our request"
+    assert InSync(True) not in one.receive(ResyncEnd(3, 15), 10.0), "its batches are missing"
     for second in range(10, 20):
         one.receive(Entries(second + 6, b"m"), float(second))
-        assert bodies(one.receive(Hello(True, second + 6, KNOWN, sync_running=True), float(second))) == []
+        assert ResyncRequest(THEM) not in bodies(one.receive(Hello(True, second + 6, KNOWN, sync_running=True), float(second)))
     assert one.receive(ResyncEnd(16, 25), 20.0)[-1] == InSync(True)
 
 
@@ -364,14 +364,13 @@ def test_planned_failover_sends_all_connections_and_peers_acknowledge_them():
     assert bodies(master.machine.receive(SyncComplete(), 0.0)) == [ResyncEnd(2, 1, full=False)]
 
 
-@pytest.mark.parametrize("resends", [True, False])
-def test_planned_failover_under_load_is_partial_if_unacknowledged_batches_can_be_resent(resends):
-    master = OnePeer(Symbol.HELLO_PEER, resends=resends)
+def test_planned_failover_under_load_is_partial_if_unacknowledged_batches_can_be_resent():
+    master = OnePeer(Symbol.HELLO_PEER)
     for _ in range(3):
         master.machine.receive(SendEntries(b"m"), 0.0)
     master.receive(Hello(False, 0, ((US, 1),)))
     hello, start = master.machine.receive(PrepareFailover(), 0.0)
-    assert (type(hello.message.body), start) == (Hello, StartSync(full=not resends, half_open=True))
+    assert (type(hello.message.body), start) == (Hello, StartSync(full=False, half_open=True))
 
 
 def test_planned_failover_during_resync_starts_full_sync_with_half_open_connections():
@@ -395,7 +394,7 @@ def test_a_hello_every_second_lists_sessions_and_acknowledges_their_entries():
     one = BUILDERS[State.SYNCED]()
     one.receive(Entries(1, b"m"))
     assert one.machine.deadline() == 0.0
-    assert bodies(one.machine.expire(0.0)) == [Hello(False, 0, ((THEM, 1),), resends=True)]
+    assert bodies(one.machine.expire(0.0)) == [Hello(False, 0, ((THEM, 1),))]
     assert (one.machine.deadline(), one.machine.expire(0.99)) == (1.0, [])
 
 
@@ -406,7 +405,7 @@ def test_failed_resyncs_are_retried_with_backoff():
         one.receive(ResyncEnd(sent - 1, sent), second)
         if ResyncRequest(THEM) in bodies(one.receive(Hello(True, sent, KNOWN), second)):
             requested.append(second)
-    assert requested == [0, 1, 2, 5, 12, 27, 42, 57]
+    assert requested == [0, 6, 12, 18, 25, 40, 55], "first the time for a retransmission, then 7 s and 15 s"
     assert one.receive(ResyncEnd(sent + 1, sent), 60)[-1] == InSync(True)
     assert (one.peer.requests, one.peer.requested_at, one.peer.resync_last) == (0, None, None)
 
@@ -415,7 +414,7 @@ def test_failed_resyncs_are_retried_with_backoff():
 
 
 def synced():
-    return OnePeer(Symbol.HELLO_CURRENT, Symbol.RESYNC_COMPLETE, resends=True)
+    return OnePeer(Symbol.HELLO_CURRENT, Symbol.RESYNC_COMPLETE)
 
 
 def test_lost_batch_is_requested_and_later_ones_are_imported_again():
@@ -474,11 +473,11 @@ def test_receiver_buffers_no_more_batches_than_sender_keeps(step):
 def test_last_batch_of_planned_failover_is_requested_and_acknowledged_immediately():
     one = synced()
     assert bodies(one.receive(ResyncEnd(1, 1, full=False))) == [RetransmitRequest(THEM, (1,))]
-    assert bodies(one.receive(Entries(1, b"m"))) == [Hello(False, 0, ((THEM, 1),), resends=True)]
+    assert bodies(one.receive(Entries(1, b"m"))) == [Hello(False, 0, ((THEM, 1),))]
 
 
 def test_master_resends_unacknowledged_batches():
-    master = OnePeer(Symbol.HELLO_PEER, resends=True)
+    master = OnePeer(Symbol.HELLO_PEER)
     for number in range(1, MAX_UNACKED + 2):
         master.machine.receive(SendEntries(b"%d" % number), 0.0)
     assert bodies(master.receive(RetransmitRequest(US, (1, 2, 3, MAX_UNACKED + 2)))) == [Entries(2, b"2"), Entries(3, b"3")]
@@ -489,15 +488,6 @@ def test_master_resends_unacknowledged_batches():
     assert bodies(master.receive(RetransmitRequest(US, (2, 3)))) == [Entries(3, b"3")], (
         "batches that all peers acknowledged are discarded"
     )
-
-
-def test_peer_with_older_release_disables_retransmission():
-    one = synced()
-    one.machine.receive(SendEntries(b"m"), 0.0)
-    one.machine.receive(MessageReceived(Message(b"old-peer", 51, 1, Hello(False, 0)), ""), 0.0)
-    assert bodies(one.receive(RetransmitRequest(US, (1,)))) == [Entries(1, b"m")], "it is not verified yet"
-    one.machine.receive(MessageReceived(Message(b"old-peer", 51, 2, Hello(False, 0, KNOWN)), ""), 0.0)
-    assert bodies(one.receive(Entries(2, b"m"))) == one.receive(RetransmitRequest(US, (1,))) == []
 
 
 # -- a network that loses, duplicates and delays -----------------------------------------------------------------------

@@ -70,10 +70,10 @@ def test_certificate_from_ca_passes_if_name_matches(files: tuple[str, str]) -> N
     assert "www.example.com" in wrong.detail
 
 
-def test_utf_16_files_are_read_or_reported(files: tuple[str, str], tmp_path: Path) -> None:
+def test_utf_16_files_are_reported(files: tuple[str, str], tmp_path: Path) -> None:
     for name, file in zip(("certificate", "key"), files, strict=True):
         (tmp_path / name).write_bytes(codecs.BOM_UTF16_LE + Path(file).read_text().encode("utf-16-le"))
-    assert contexts(certificate=str(tmp_path / "certificate"), key=str(tmp_path / "key")).problems == []
+    assert "not in UTF-8" in contexts(certificate=str(tmp_path / "certificate"), key=str(tmp_path / "key")).problems[0]
     found = read_files(Web(certificate=str(tmp_path / "certificate"), key=files[1]))
     assert found.problems == (
         f"web: certificate {tmp_path}/certificate: {tmp_path}/certificate has a byte-order mark: save it without one",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -85,6 +86,11 @@ class FakeClient:
         self._access = access
         self.application: Any = None  # set it to keep one application, and its state, for all requests
         self._headers = {"host": "127.0.0.1:9165"} | {name.replace("_", "-"): value for name, value in headers.items()}
+
+    def confirmed_form(self, query: str) -> bytes:
+        """Open the confirmation page of a change, and return the form that its button sends."""
+        (known,) = re.findall(r'name="known" value="([^"]*)"', self(f"/change?{query}").body)
+        return f"{query}&sure=yes&known={known}".encode()
 
     def __call__(self, path: str, method: str = "GET", body: bytes = b"", **headers: str) -> HttpResponse:
         """Return the response to a request."""

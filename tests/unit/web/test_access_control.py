@@ -50,7 +50,7 @@ def test_permission_table_applies_to_every_operation(configured, operation):
         assert bool(daemon.requests) is (response.status == 200)
 
 
-@pytest.mark.parametrize("path", [*PAGES, "/metrics", "/connections", "/live?of=/", f"{BASE}/events/stream"])
+@pytest.mark.parametrize("path", [*PAGES, "/metrics", "/connections", "/changes?of=/", f"{BASE}/events/stream"])
 def test_request_without_token_gets_no_data(path):
     daemon = FakeDaemon()
     response = FakeClient(daemon, AccessPolicy(READER))(path)
@@ -99,9 +99,11 @@ def test_unknown_host_name_is_rejected(host, status):
 def test_cross_site_request_with_cookie_is_rejected(headers, status):
     daemon = FakeDaemon()
     client = FakeClient(daemon, AccessPolicy(READER, WRITER), cookie=f"relevo_token={WRITER}")
+    confirmed = client.confirmed_form("do=reload")
+    daemon.requests.clear()
     assert client(f"{BASE}/reload", "POST", **headers).status == status
-    assert client("/do", "POST", b"do=reload&sure=yes", **headers).status == (303 if status == 200 else status)
-    assert [type(request) for request in daemon.requests] == [schema.Reload, schema.VerifiedReload] * (status == 200)
+    assert client("/do", "POST", confirmed, **headers).status == (303 if status == 200 else status)
+    assert [type(request) for request in daemon.requests] == [schema.Reload, schema.Plan, schema.VerifiedReload] * (status == 200)
 
 
 @pytest.mark.parametrize(("host", "status"), [("127.0.0.1:9165", 403), ("upstream", 421)])

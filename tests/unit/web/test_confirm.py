@@ -49,15 +49,6 @@ def test_action_requires_confirmation():
     assert client("/change?do=server&service=x&mode=drain").status == 400, "no server is selected"
 
 
-def test_form_of_an_older_release_is_accepted():
-    daemon = FakeDaemon()
-    client = FakeClient(daemon, ALL)
-    assert client("/do", "POST", FORM.encode()).headers["location"].startswith("/change?do=server&service=TCP")
-    done = client("/do", "POST", f"{FORM}&sure=yes&back=%2F%2Fevil.example.com%2Fx".encode())
-    assert (done.status, done.headers["location"]) == (303, "/x")
-    assert daemon.requests[-1] == DRAIN
-
-
 def test_several_servers_are_changed_at_once():
     daemon = FakeDaemon(snapshot(4))
     confirmation = FakeClient(daemon, ALL)(f"/change?{FORM}&server=10.0.0.2%3A80").body

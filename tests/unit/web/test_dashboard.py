@@ -40,7 +40,7 @@ def test_poll_returns_503_if_the_daemon_does_not_respond() -> None:
 def test_node_name_is_hidden_before_sign_in() -> None:
     daemon = FakeDaemon()
     anonymous = FakeClient(daemon, LOCKED)
-    assert (anonymous("/changes?of=/").status, anonymous("/live").status) == (401, 401)
+    assert anonymous("/changes?of=/").status == 401
     form = anonymous("/login?back=/events")
     assert (form.status, 'value="/events"' in form.body, daemon.snapshot.router_id in form.body) == (200, True, False)
 

@@ -17,14 +17,15 @@ from relevo.observe.event_history import EVENT_LABELS, EventState
 from relevo.observe.limit_usage import RESOURCE_LABELS
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.web.action_forms import BUTTONS, PROMPTS
-from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred_language, translate, translate_message
+from relevo.web.i18n import LOCALE, preferred_language, translate, translate_message
 from relevo.web.pages.overview import CHARTS
 from relevo.web.pages.service import SERVER_CHARTS
 from relevo.web.rendering import Layout, translate_for
 from tests.unit.observe.snapshots import NOW, REFUSED, server, service
 
 DIRECTORY = Path(web.__file__).parent
-SPANISH = CATALOGUES["es"]
+with (LOCALE / "es" / "LC_MESSAGES" / "relevo.po").open("rb") as source:
+    SPANISH = {message.id: message.string for message in read_po(source, abort_invalid=True) if message.id}
 TERMS = {"tls", "not http", "status", "digest", "regex", "number in a file", "bfd session", "agent says"}
 """Check failures that are named after a setting, and are therefore not translated."""
 EVENT_STATES = {label for state in EventState if not (label := EVENT_LABELS.get(state, state.value)).isupper()}
@@ -66,35 +67,9 @@ def test_spanish_has_no_missing_or_unused_translation():
     assert sorted(SPANISH.keys() - translatable_texts()) == []
 
 
-@pytest.mark.parametrize("language", CATALOGUES)
-def test_babel_reads_the_same_translations(language):
-    with (LOCALE / language / "LC_MESSAGES" / "relevo.po").open("rb") as file:
-        catalogue = read_po(file, abort_invalid=True)
-    assert str(catalogue.locale) == language
-    assert {message.id: message.string for message in catalogue if message.id and not message.fuzzy} == CATALOGUES[language]
-
-
-def test_parser_joins_lines_unescapes_and_skips_entries_without_a_translation():
-    text = r"""
-msgid ""
-msgstr "Language: es\n"
-
-#: pages.py:1
-msgid ""
-"a \"b\" "
-"c\\"
-msgstr "x\n"
-"ñ"
-
-msgid "untranslated"
-msgstr ""
-
-#~ msgid "obsolete"
-#~ msgstr "obsoleto"
-msgid "last"
-msgstr "último"
-"""
-    assert parse_catalogue(text) == parse_catalogue(text.rstrip()) == {'a "b" c\\': "x\nñ", "last": "último"}
+def test_compiled_catalogue_has_every_translation_and_no_header():
+    assert {text: translate(text, "es") for text in SPANISH} == SPANISH, "run make docs"
+    assert translate("", "es") == ""
 
 
 def test_sentence_and_nested_reasons_are_translated_but_names_are_not():

@@ -206,9 +206,8 @@ def test_server_page_omits_events_of_a_server_with_a_longer_address():
     assert ["no response" in each for each in pages] == [False, True]
 
 
-def test_topology_url_of_earlier_releases_leads_to_the_diagram_with_the_health_of_each_host():
-    location = FakeClient(FakeDaemon(), ALL)("/wiring").headers["location"]
-    boxes = re.findall(r'class="box (\w+)[^>]*><b>(10[^<]*)', page(snapshot(), location))
+def test_cluster_diagram_shows_the_health_of_each_host():
+    boxes = re.findall(r'class="box (\w+)[^>]*><b>(10[^<]*)', page(snapshot(), "/cluster"))
     assert boxes == [("bad", "10.0.0.0"), ("good", "10.0.0.1")]
 
 

@@ -63,8 +63,9 @@ def test_file_edited_after_the_prompt_requires_a_new_confirmation():
 
 def test_reload_that_is_rolled_back_shows_the_cause():
     daemon = DaemonWithPlan()
-    assert writer(daemon)("/do", "POST", b"do=reload&sure=yes").status == 303
+    confirmed = writer(daemon).confirmed_form("do=reload")
+    assert writer(daemon)("/do", "POST", confirmed).status == 303
     daemon.result = schema.VerificationResult.ROLLED_BACK
-    assert "Rolled back: &lt;script" in writer(daemon)("/do", "POST", b"do=reload&sure=yes").body
+    assert "Rolled back: &lt;script" in writer(daemon)("/do", "POST", confirmed).body
     assert not rejection_reason(schema.VerifiedReload(), Web(write_token="/t"))
     assert rejection_reason(schema.VerifiedReload(all_nodes=True), Web(write_token="/t"))

@@ -1,11 +1,9 @@
 """The steps of ``relevo reload --copy`` on all nodes. The daemons plan, apply and verify the change between two of them.
 
-    prepare   inspect every peer, print what changes there, obtain any consent, and stage the files
-    install   replace the live files, after every node has verified the staged ones
-    restore   undo ``install``, if the change fails after all
-    record    note on every node what was distributed
-
-A peer of 0.3.0 cannot read staged files, so it gets them before the reload.
+prepare   inspect every peer, print what changes there, obtain any consent, and stage the files
+install   replace the live files, after every node has verified the staged ones
+restore   undo ``install``, if the change fails after all
+record    note on every node what was distributed
 """
 
 from __future__ import annotations
@@ -15,12 +13,16 @@ import os
 import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
-from relevo.api.schema import SharedFiles, SharedPeer
-from relevo.cli.distribution.node_files import NodeFiles, is_more_readable, path_of
+from relevo.api.schema import SharedFile, SharedFiles, SharedPeer
+from relevo.cli.distribution import node_files
+from relevo.cli.distribution.node_files import Change, Original, path_of
+from relevo.cli.distribution.peer_process import PeerProcess
+from relevo.cli.distribution.permissions import Permissions, is_in_private_directory, permissions_of
 from relevo.cli.distribution.select_files import Action, Record, Selection, record_after, select_all
-from relevo.cli.distribution.shell import Operator, Shell, ShellError
+from relevo.cli.distribution.shell import Operator, ShellError
 from relevo.cli.output import echo
 from relevo.errors import ControlError
 from relevo.host.files.staged_files import Stage
@@ -32,7 +34,7 @@ MAIN_HINT: Final = "if each node has its own file, merge them into one with @ID 
 @dataclass
 class _Peer:
     node: SharedPeer
-    files: NodeFiles
+    files: PeerProcess
     record: Record
     selections: list[Selection]
     may_have_installed: bool = False
@@ -51,12 +53,12 @@ class Distribution(contextlib.ExitStack):
         self._shared = shared
         self._operator = operator
         # A file that is no longer included, but still exists, needs no change.
-        self._files = [file for file in shared.files if file.new or not os.path.lexists(path_of(file))]
+        self._files = [file for file in shared.files if file.new or not os.path.lexists(path_of(file.path))]
         self._peers: list[_Peer] = []
 
     def prepare(self, confirm: Callable[[str], bool], *, force: bool) -> None:
         """Raise ``ControlError`` if a file must not or cannot be copied."""
-        for node in self._shared.nodes or [SharedPeer(address, address) for address in self._shared.peers]:
+        for node in self._shared.nodes:
             with _failure_of(node):
                 self._peers.append(self._inspect(node, force=force))
         for peer in self._peers:
@@ -68,12 +70,15 @@ class Distribution(contextlib.ExitStack):
         for peer in self._peers:
             if peer.changes:
                 with _failure_of(peer.node):
-                    peer.files.stage(peer.changes, self.stage)
-        self._install([peer for peer in self._peers if not peer.node.reads_staged_files])
+                    peer.files.stage(self.stage, list(map(_change_for, peer.changes)), _parents_of(peer.changes))
 
     def install(self) -> None:
         """Raise ``ControlError`` if that fails on some peer."""
-        self._install([peer for peer in self._peers if peer.node.reads_staged_files])
+        for peer in (each for each in self._peers if each.changes):
+            peer.may_have_installed = True
+            with _failure_of(peer.node):
+                peer.files.install()
+            echo(f"{peer.node.name}: installed its files", err=True)
 
     def restore(self) -> bool:
         """Return whether all peers have their previous files."""
@@ -81,7 +86,7 @@ class Distribution(contextlib.ExitStack):
         for peer in (each for each in self._peers if each.may_have_installed):
             peer.may_have_installed = False
             try:
-                peer.files.restore(peer.changes, self.stage)
+                peer.files.restore()
             except ShellError as error:
                 echo(f"relevo: cannot restore the files of {peer.node.name}: {error}", err=True)
                 is_complete = False
@@ -93,15 +98,14 @@ class Distribution(contextlib.ExitStack):
         """A failure is only reported. Without the record, a later command may ask for consent that it would not need."""
         for peer in self._peers:
             with _warning_for(peer.node.name):
-                peer.files.protect_backups(peer.changes)
-                peer.files.write_record(record_after(peer.selections, peer.record))
+                peer.files.finish(self._files[0].path, record_after(peer.selections, peer.record))
         if not self._peers:
             return
-        with _warning_for("this node"), contextlib.closing(Shell(["sh"])) as shell:
-            local = NodeFiles(shell, self._files[0])
+        with _warning_for("this node"):
+            main = self._files[0].path
             # A file that is specific to any peer must be the last selection for its path.
             selections = sorted((each for peer in self._peers for each in peer.selections), key=_is_specific)
-            local.write_record(record_after(selections, local.read_record()))
+            node_files.write_record(main, record_after(selections, node_files.read_record(main)))
 
     def other_files(self) -> Iterator[str]:
         """Describe the files that only a peer has. They may be the cause of a difference."""
@@ -113,21 +117,14 @@ class Distribution(contextlib.ExitStack):
 
     def _inspect(self, node: SharedPeer, *, force: bool) -> _Peer:
         main = self._files[0]
-        shell = self._operator.connect(node.address, os.path.dirname(path_of(main)))
+        shell = self._operator.connect(node.address, os.path.dirname(path_of(main.path)))
         self.callback(shell.close)
-        files = NodeFiles(shell, main)
-        record, theirs = files.read_record(), files.read(self._files)
+        files = PeerProcess(shell)
+        record, theirs = files.inspect([file.path for file in self._files])
         if not theirs[0].sha256:
             raise ShellError(f"it has no {main.path}", hint="use the same path on all nodes")
         selections = select_all(self._files, theirs, record, runs_same_settings=node.is_equal)
         return _Peer(node, files, record, [_with_extra_write(each, force=force) for each in selections])
-
-    def _install(self, peers: list[_Peer]) -> None:
-        for peer in (each for each in peers if each.changes):
-            peer.may_have_installed = True
-            with _failure_of(peer.node):
-                peer.files.install(peer.changes, self.stage)
-            echo(f"{peer.node.name}: installed its files", err=True)
 
 
 def _with_extra_write(selection: Selection, *, force: bool) -> Selection:
@@ -135,9 +132,30 @@ def _with_extra_write(selection: Selection, *, force: bool) -> Selection:
     file, theirs, action, _ = selection
     if action is Action.UNKNOWN and force:
         return selection._replace(action=Action.WRITE, loses_edit=bool(theirs.sha256))
-    if action is Action.EQUAL and is_more_readable(theirs, file):
+    if action is not Action.EQUAL or theirs.permissions is None:
+        return selection
+    if theirs.permissions.has_more_readers_than(permissions_of(path_of(file.path))):
         return selection._replace(action=Action.WRITE)
     return selection
+
+
+def _change_for(selection: Selection) -> Change:
+    original = None if selection.action is Action.DELETE else _read_original(selection.file)
+    return Change(selection.file.path, selection.theirs.sha256, original)
+
+
+def _read_original(file: SharedFile) -> Original:
+    content = node_files.read_content(file.path)
+    if node_files.digest_of(content) != file.new:
+        raise ShellError(f"{file.path} has changed during the command")
+    path = path_of(file.path)
+    permissions = permissions_of(path)
+    return Original(content, permissions, permissions.is_public and is_in_private_directory(path))
+
+
+def _parents_of(changes: list[Selection]) -> dict[str, Permissions]:
+    names = {str(parent) for each in changes if each.action is Action.WRITE for parent in Path(each.file.path).parents}
+    return {name: permissions_of(path_of(name)) for name in names}
 
 
 def _describe(peer: _Peer) -> Iterator[str]:

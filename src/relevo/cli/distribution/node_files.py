@@ -1,212 +1,205 @@
-"""Reads and changes the configuration files of one node through its shell. Every name is quoted, and every content is in Base64.
+"""Reads and changes the configuration files of the node on which it runs. Each function raises ``OSError`` if it fails.
 
     .NAME.20270101T120000   a file that was replaced or deleted
     .MAIN.distributed       the ``Record`` of the last command, as JSON
-    .NAME.copied            the SHA-256 digest of the last copy that 0.3.0 has made
 
 The wildcards of ``include`` do not match a leading dot. ``host.files.staged_files`` has the names of the staged files.
 """
 
 from __future__ import annotations
 
-import base64
+import contextlib
+import errno
 import hashlib
 import os
-import stat
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from shlex import join, quote
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.api.schema import SharedFile
 from relevo.cli.distribution.permissions import Permissions, is_in_private_directory, permissions_of
-from relevo.cli.distribution.select_files import Action, PeerFile, Record, Selection
-from relevo.cli.distribution.shell import Shell, ShellError
+from relevo.cli.distribution.select_files import PeerFile, Record
 from relevo.daemon.config.rollback_store import text_digest
+from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.configuration_file import MAX_CONFIGURATION
-from relevo.host.files.decode_bom_and_newlines import InvalidText, decode_text_file
 from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.staged_files import Stage
+from relevo.host.files.text_file import InvalidText, decode_text_file
 from relevo.non_utf8 import BOM, encode_lossless
 
-_MARKER: Final = b"relevo-file:"
-_FUNCTIONS: Final = r"""
-umask 077
-trap 'exit 1' HUP INT PIPE TERM
-locate() { file=$(readlink -m -- "$1"); hidden="${file%/*}/.${file##*/}"; }
-digest() { if [ -e "$1" ]; then sha256sum <"$1" | cut -d' ' -f1; fi; }
-show() {
-    locate "$1"
-    content=- access=::0
-    if [ -e "$file" ]; then content=$(base64 -w0 <"$file"); access=$(stat -c %U:%G:%a -- "$file"); fi
-    printf '\nrelevo-file:%s:%s:%s\n' "$(cat "$hidden.copied" 2>/dev/null || :)" "$access" "$content"
-}
-show_name() { printf '\nrelevo-file:%s\n' "$(printf %s "$1" | base64 -w0)"; }
-show_missing() { for name; do if [ ! -e "$name" ]; then show_name "$name"; fi; done; }
-show_files() { for name in "$1"/*; do if [ -f "$name" ]; then show_name "$name"; fi; done; }
-remove_abandoned() { find -H "$1" -maxdepth 1 -mmin +60 \( -name '.*.staged' -o -name '.*.deleted' \) -delete 2>/dev/null || :; }
-extract() {
-    warnings=$(printf %s "$2" | base64 -d | tar --acls -xpf - -C "$1" 2>&1) || :
-    if [ -n "$warnings" ]; then echo "cannot set the access control list: $warnings"; exit 1; fi
-}
-write() { printf %s "$2" | base64 -d >"$1"; sync "$1"; }
-require_unchanged() { if [ "$(digest "$1")" != "$2" ]; then echo "$1 has changed during the command"; exit 1; fi; }
-require_private_directory() {
-    locate "$1"
-    while file=${file%/*}; [ -n "$file" ]; do
-        if [ -z "$(find "$file" -maxdepth 0 -perm -o=x)" ]; then return; fi
-    done
-    echo "every user could read $1 there, unlike the original: run chmod o= on its directory"; exit 1
-}
-protect_backup() { locate "$1"; cp --attributes-only --preserve=mode,ownership -- "$file" "$hidden.$2"; }
-back_up() { locate "$1"; if [ -e "$file" ]; then ln -f "$file" "$hidden.$2"; fi; }
-replace() { locate "$1"; mv -f "$2" "$file"; rm -f "$hidden.copied"; }
-restore() { locate "$1"; mv -f "$hidden.$2" "$file"; }
-"""
+ABANDONED_S: Final = 3600
+"""A staged file of this age belongs to a command that was killed."""
 
 
-class NodeFiles:
-    """Each method raises ``ShellError`` if it fails. The shell removes whatever is still staged when it ends."""
+class Original(NamedTuple):
+    """A file of the node that runs the command."""
 
-    def __init__(self, shell: Shell, main: SharedFile) -> None:
-        self._shell = shell
-        self._record_path = _hidden(path_of(main), "distributed")
+    content: bytes
+    permissions: Permissions
+    is_protected_by_directory: bool
+
+
+class Change(NamedTuple):
+    """Replace a file that has the digest ``sha256``, or delete it if there is no ``original``."""
+
+    name: str
+    sha256: str
+    original: Original | None
+
+
+class Installation:
+    """The changes of one command.
+
+    Invariants:
+
+    1. No live file changes before ``install``, and none that has changed since its inspection.
+    2. A staged file is private until it has its final permissions.
+    3. ``close`` removes whatever is still staged, and the new directories that are empty.
+    """
+
+    def __init__(self) -> None:
+        self._stage = Stage()
+        self._changes: Sequence[Change] = ()
+        self._new_directories: list[str] = []
+        self._installed: list[Change] = []
         self._stamp = time.strftime("%Y%m%dT%H%M%S")
-        shell.define(_FUNCTIONS)
 
-    # -- reading -----------------------------------------------------------------------------------------------
-
-    def read(self, files: Sequence[SharedFile]) -> list[PeerFile]:
-        return [peer_file for peer_file, _ in self._contents([path_of(file) for file in files])]
-
-    def read_record(self) -> Record:
-        ((_, content),) = self._contents([self._record_path])
-        try:
-            return Record() if content is None else msgspec.json.decode(content, type=Record)
-        except msgspec.DecodeError as error:
-            raise ShellError(f"{self._record_path} is damaged ({error}): delete it") from error
-
-    def list_files(self, directories: Iterable[str]) -> list[str]:
-        return self._names(*(join(("show_files", directory)) for directory in directories))
-
-    def _contents(self, paths: Sequence[str]) -> Iterator[tuple[PeerFile, bytes | None]]:
-        rows = self._rows(*(join(("show", path)) for path in paths))
-        if len(rows) != len(paths):
-            raise ShellError("the output of the shell is incomplete")
-        for row in rows:
-            copied, user, group, mode, encoded = os.fsdecode(row).rsplit(":", 4)
-            if encoded == "-":
-                yield PeerFile(), None
-                continue
-            content = base64.b64decode(encoded)
-            sha256 = hashlib.sha256(content).hexdigest()
-            yield PeerFile(sha256, _digest(content), sha256 == copied, f"{user}:{group}", int(mode, 8)), content
-
-    def _names(self, *commands: str) -> list[str]:
-        return [os.fsdecode(base64.b64decode(row)) for row in self._rows(*commands)]
-
-    def _rows(self, *commands: str) -> list[bytes]:
-        return [line.removeprefix(_MARKER) for line in self._shell.run(*commands).splitlines() if line.startswith(_MARKER)]
-
-    # -- changing ----------------------------------------------------------------------------------------------
-
-    def stage(self, changes: Sequence[Selection], stage: Stage) -> None:
+    def stage(self, stage: Stage, changes: Sequence[Change], directories: Mapping[str, Permissions]) -> None:
         """Write the changes beside the live files, so that a full disk changes none of those."""
-        paths = [path_of(change.file) for change in changes]
-        parents = sorted({str(parent) for path in paths for parent in Path(path).parents})
-        new_directories = self._names(join(("show_missing", *parents)))
-        staged = [name(path) for path in paths for name in (stage.new_text_of, stage.deletion_of)]
-        cleanup = [join(("rm", "-f", "--", *staged)), *(join(("rmdir", "--", each)) for each in reversed(new_directories))]
-        self._shell.define(join(("trap", f"{{ {'; '.join(cleanup)}; }} 2>/dev/null", "EXIT")))
-        commands = [join(("remove_abandoned", directory)) for directory in sorted(set(map(os.path.dirname, paths)))]
-        for directory in new_directories:
-            commands += _create(directory, permissions_of(directory))
+        self._stage, self._changes = stage, changes
+        for name in sorted(directories):
+            self._create_directory(path_of(name), directories[name])
+        for directory in {Path(path_of(change.name)).parent for change in changes}:
+            _remove_abandoned(directory)
         for change in changes:
-            commands += _stage_commands(change, stage)
-        self._shell.run(*commands)
-
-    def install(self, changes: Sequence[Selection], stage: Stage) -> None:
-        commands = [join(("require_unchanged", path_of(change.file), change.theirs.sha256)) for change in changes]
-        written = [path_of(change.file) for change in changes if change.action is Action.WRITE]
-        deleted = [path_of(change.file) for change in changes if change.action is Action.DELETE]
-        commands += (join(("back_up", path, self._stamp)) for path in written)
-        commands += (join(("replace", path, stage.new_text_of(path))) for path in written)
-        commands += (join(("mv", "-f", "--", path, _hidden(path, self._stamp))) for path in deleted)
-        self._shell.run(*commands, join(("sync", "--", *{os.path.dirname(path) for path in (*written, *deleted)})))
-
-    def restore(self, changes: Sequence[Selection], stage: Stage) -> None:
-        """Undo as much of ``install`` as has been done."""
-        commands = []
-        for change in changes:
-            path = path_of(change.file)
-            backup = quote(_hidden(path, self._stamp))
-            is_installed = f"[ ! -e {quote(stage.new_text_of(path))} ]"
-            if change.action is Action.DELETE:
-                commands.append(f"if [ -e {backup} ]; then mv -f -- {backup} {quote(path)}; fi")
-            elif change.theirs.sha256:
-                commands.append(f"if {is_installed}; then {join(('restore', path, self._stamp))}; fi")
+            if change.original is None:
+                _write_private(stage.deletion_of(path_of(change.name)), b"")
             else:
-                commands.append(f"if {is_installed}; then rm -f -- {quote(path)}; fi")
-        self._shell.run(*commands)
+                self._stage_copy(path_of(change.name), change.original)
 
-    def protect_backups(self, changes: Sequence[Selection]) -> None:
+    def _create_directory(self, path: str, permissions: Permissions) -> None:
+        if os.path.exists(path):
+            return
+        os.mkdir(path, 0o700)
+        self._new_directories.append(path)
+        permissions.set_owner(path)
+        permissions.set_access(path)
+
+    def _stage_copy(self, path: str, original: Original) -> None:
+        """A copy gets the permissions of its original. If every user may read that, a replaced file keeps its own instead."""
+        if original.is_protected_by_directory and not is_in_private_directory(path):
+            raise OSError(f"every user could read {path} there, unlike the original: run chmod o= on its directory")
+        staged = self._stage.new_text_of(path)
+        _write_private(staged, original.content)
+        if original.permissions.is_public and os.path.exists(path):
+            _copy_permissions(path, staged)
+        else:
+            original.permissions.set_owner(staged)
+            original.permissions.set_access(staged)
+
+    def install(self) -> None:
+        for change in self._changes:
+            if inspect(change.name).sha256 != change.sha256:
+                raise OSError(f"{change.name} has changed during the command")
+        for change in self._changes:
+            self._install(change)
+            self._installed.append(change)
+        for directory in {Path(self._target_of(change)).parent for change in self._changes}:
+            _sync(directory)
+
+    def _install(self, change: Change) -> None:
+        target = self._target_of(change)
+        backup = _hidden(target, self._stamp)
+        if change.original is None:
+            os.replace(target, backup)
+            return
+        if change.sha256:
+            Path(backup).unlink(missing_ok=True)
+            os.link(target, backup)
+        _move(self._stage.new_text_of(path_of(change.name)), target)
+
+    def restore(self) -> None:
+        """Undo as much of ``install`` as has been done."""
+        while self._installed:
+            change = self._installed.pop()
+            target = self._target_of(change)
+            if change.sha256:
+                os.replace(_hidden(target, self._stamp), target)
+            else:
+                os.unlink(target)
+
+    def protect_backups(self) -> None:
         """An old text may have the same secrets as the new one. This must wait until ``restore`` is no longer needed."""
-        for file, theirs, action, _ in changes:
-            if action is Action.WRITE and theirs.sha256 and is_more_readable(theirs, file):
-                self._shell.run(join(("protect_backup", path_of(file), self._stamp)))
+        for change in self._installed:
+            if change.original is None or not change.sha256:
+                continue
+            target = self._target_of(change)
+            backup = _hidden(target, self._stamp)
+            if permissions_of(backup).has_more_readers_than(change.original.permissions):
+                _copy_permissions(target, backup)
 
-    def write_record(self, record: Record) -> None:
-        temporary = f"{self._record_path}.new"
-        content = base64.b64encode(msgspec.json.encode(record)).decode()
-        self._shell.run(join(("write", temporary, content)), join(("mv", "-f", "--", temporary, self._record_path)))
+    def close(self) -> None:
+        for change in self._changes:
+            for staged in (self._stage.new_text_of(path_of(change.name)), self._stage.deletion_of(path_of(change.name))):
+                with contextlib.suppress(OSError):
+                    os.unlink(staged)
+        for directory in reversed(self._new_directories):
+            with contextlib.suppress(OSError):  # it has an installed file
+                os.rmdir(directory)
 
-
-def _stage_commands(change: Selection, stage: Stage) -> list[str]:
-    """A copy gets the permissions of its original. If every user may read that, a replaced file keeps its own instead."""
-    path = path_of(change.file)
-    if change.action is Action.DELETE:
-        return [f": >{quote(stage.deletion_of(path))}"]
-    staged = stage.new_text_of(path)
-    write = join(("write", staged, base64.b64encode(_read_original(change.file)).decode()))
-    original = permissions_of(path)
-    is_protected_by_directory = original.is_public and is_in_private_directory(path)
-    checks = [join(("require_private_directory", path))] if is_protected_by_directory else []
-    if change.theirs.sha256 and original.is_public:
-        return [*checks, write, join(("cp", "--attributes-only", "--preserve=mode,ownership", "--", path, staged))]
-    create, *set_permissions = _create(staged, original)
-    return [*checks, create, write, *set_permissions]
+    @staticmethod
+    def _target_of(change: Change) -> str:
+        """A symbolic link stays when its file is replaced, but a deletion removes the link itself."""
+        path = path_of(change.name)
+        return path if change.original is None else os.path.realpath(path)
 
 
-def _create(path: str, permissions: Permissions) -> list[str]:
-    """Return the command that creates an empty file or directory, followed by those that give it its owner and mode."""
-    directory, name = os.path.split(path)
-    if permissions.acl:
-        create = join(("extract", directory, base64.b64encode(permissions.as_archive(name)).decode()))
-    else:
-        create = join(("mkdir" if permissions.is_directory else "touch", "--", path))
-    return [create, join(("chown", "--", permissions.owner, path)), join(("chmod", "--", f"{permissions.mode:o}", path))]
+def inspect(name: str) -> PeerFile:
+    try:
+        content = read_content(name)
+    except FileNotFoundError:
+        return PeerFile()
+    return PeerFile(hashlib.sha256(content).hexdigest(), digest_of(content), permissions_of(path_of(name)))
 
 
-def _read_original(file: SharedFile) -> bytes:
-    with open_regular(path_of(file)) as opened:
-        content = opened.read(MAX_CONFIGURATION)
-    if _digest(content) != file.new:
-        raise ShellError(f"{file.path} has changed during the command")
-    return content
+def read_content(name: str) -> bytes:
+    with open_regular(path_of(name)) as file:
+        return file.read(MAX_CONFIGURATION + 1)
 
 
-def is_more_readable(theirs: PeerFile, file: SharedFile) -> bool:
-    """Whether the file of a peer may have readers that the original lacks."""
-    original = permissions_of(path_of(file))
-    has_more_bits = bool(theirs.mode & ~original.mode & (stat.S_IRGRP | stat.S_IROTH))
-    return not original.is_public and (has_more_bits or theirs.owner != original.owner)
+def digest_of(content: bytes) -> str:
+    """Return the digest of the text that a daemon would read from a file with this content; empty if it has none."""
+    try:
+        decoded = decode_text_file(content)
+    except InvalidText:
+        return ""
+    return text_digest(f"{BOM}{decoded.text}" if decoded.has_bom else decoded.text)
 
 
-def path_of(file: SharedFile) -> str:
-    return os.fsdecode(encode_lossless(file.path))
+def read_record(main: str) -> Record:
+    name = _hidden(main, "distributed")
+    try:
+        return msgspec.json.decode(read_content(name), type=Record)
+    except FileNotFoundError:
+        return Record()
+    except ValueError as error:
+        raise OSError(f"{name} is damaged ({error}): delete it") from error
+
+
+def write_record(main: str, record: Record) -> None:
+    write_atomically(Path(path_of(_hidden(main, "distributed"))), msgspec.json.encode(record), 0o600)
+
+
+def list_files(directories: Iterable[str]) -> list[bytes]:
+    files = (file for directory in directories for file in sorted(Path(path_of(directory)).glob("[!.]*")))
+    return [bytes(file) for file in files if file.is_file()]
+
+
+def path_of(name: str) -> str:
+    """Convert the name of a file in a configuration or a message to a path."""
+    return os.fsdecode(encode_lossless(name))
 
 
 def _hidden(path: str, suffix: str) -> str:
@@ -214,10 +207,43 @@ def _hidden(path: str, suffix: str) -> str:
     return os.path.join(directory, f".{name}.{suffix}")
 
 
-def _digest(content: bytes) -> str:
-    """Return the digest of the text that a daemon would read from a file with this content; empty if it has none."""
+def _write_private(path: str, content: bytes) -> None:
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file)
+
+
+def _copy_permissions(source: str, target: str) -> None:
+    permissions = permissions_of(source)
+    with contextlib.suppress(PermissionError):  # an account that can write the directory needs no sudo, and becomes the owner
+        permissions.set_owner(target)
+    permissions.set_access(target)
+
+
+def _move(source: str, target: str) -> None:
     try:
-        decoded = decode_text_file(content)
-    except InvalidText:
-        return ""
-    return text_digest(f"{BOM}{decoded.text}" if decoded.has_bom else decoded.text)
+        os.replace(source, target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        # A symbolic link leads to another file system.
+        beside = _hidden(target, f"{os.getpid()}.staged")
+        _write_private(beside, Path(source).read_bytes())
+        _copy_permissions(source, beside)
+        os.replace(beside, target)
+
+
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _remove_abandoned(directory: Path) -> None:
+    for file in (*directory.glob(".*.staged"), *directory.glob(".*.deleted")):
+        with contextlib.suppress(OSError):
+            if time.time() - file.lstat().st_mtime > ABANDONED_S:
+                file.unlink()

@@ -16,6 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from relevo.api.schema import SharedFile
+from relevo.cli.distribution.permissions import Permissions
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -32,10 +33,7 @@ class PeerFile(NamedTuple):
     """Empty if the file does not exist."""
     digest: str = ""
     """The digest of its text, as in ``SharedFile``."""
-    was_copied: bool = False
-    """Whether 0.3.0 has written this content."""
-    owner: str = ""
-    mode: int = 0
+    permissions: Permissions | None = None
 
 
 class Action(enum.Enum):
@@ -120,7 +118,7 @@ def _select_different(file: SharedFile, theirs: PeerFile, record: Record, *, run
 def _was_reverted(file: SharedFile, theirs: PeerFile, record: Record) -> bool:
     """Whether the peer has replaced the distributed text with an older one. That is an edit, although this node knows it."""
     distributed = record.shared.get(file.path, "")
-    if theirs.was_copied or distributed not in file.history:
+    if distributed not in file.history:
         return False
     return theirs.digest in file.history[: file.history.index(distributed)]
 
@@ -128,7 +126,7 @@ def _was_reverted(file: SharedFile, theirs: PeerFile, record: Record) -> bool:
 def _is_recent(file: SharedFile, theirs: PeerFile, record: Record) -> bool:
     """Whether the peer has the distributed text, or one of this node's last configurations."""
     known = {record.shared.get(file.path), file.running, *file.earlier} - {""}
-    return theirs.was_copied or theirs.digest in known
+    return theirs.digest in known
 
 
 def record_after(selections: list[Selection], previous: Record) -> Record:

@@ -30,6 +30,7 @@ _SSH: Final = ("ssh", "-T", "-o", "RemoteCommand=none", "-o", "ConnectTimeout=15
 """A terminal or a command from the user's settings would take the place of the shell."""
 _STATUS: Final = re.compile(rb"\nrelevo-done:(\d+)\n")
 _PROMPT: Final = b"relevo-sudo-password:"
+_STATUS_OR_PROMPT: Final = re.compile(_STATUS.pattern + b"|" + _PROMPT)
 _REPORT_STATUS: Final = r"printf '\nrelevo-%s:%s\n' done $?"
 _TAIL_BYTES: Final = 4096
 """Messages of ``ssh`` itself, such as a banner, can follow a status or a prompt."""
@@ -54,14 +55,13 @@ class Shell:
         self._input, self._output = self._process.stdin, self._process.stdout
         os.set_blocking(self._input.fileno(), False)
 
-    def run(self, *commands: str, limit_s: float = COMMAND_TIMEOUT_S) -> bytes:
-        """Run commands until one fails, and return their output. A connection that is lost halfway runs none of them."""
-        return self.define("\n".join(("(", "set -eu", *commands, ") </dev/null")), limit_s=limit_s)
+    def run(self, command: str, limit_s: float = COMMAND_TIMEOUT_S) -> bytes:
+        """Run a command, and return its output."""
+        return self.send(os.fsencode(f"{command}; {_REPORT_STATUS}"), limit_s)
 
-    def define(self, commands: str, *, limit_s: float = COMMAND_TIMEOUT_S) -> bytes:
-        """Run commands in the shell itself, so that their functions and traps remain."""
-        output = self._exchange(os.fsencode(f"{{\n{commands}\n{_REPORT_STATUS}\n}} 2>&1\n"), limit_s)
-        output, status, *_ = _STATUS.split(output)
+    def send(self, line: bytes, limit_s: float = COMMAND_TIMEOUT_S) -> bytes:
+        """Send a line, and return the output before the next ``status_line``. Raise ``ShellError`` unless that status is 0."""
+        output, status, *_ = _STATUS.split(self._exchange(line + b"\n", limit_s, _STATUS))
         if status != b"0":
             raise ShellError(_as_text(output) or f"a command exited with status {_as_text(status)}")
         return output
@@ -69,12 +69,12 @@ class Shell:
     def become_root(self, passwords: Iterator[str]) -> None:
         """Replace the shell with one that ``sudo`` starts."""
         sudo = join(("sudo", "-S", "-p", _PROMPT.decode(), "--", "sh", "-c", f"{_REPORT_STATUS}; exec sh"))
-        output = self._exchange(f"exec {sudo} 2>&1\n".encode(), COMMAND_TIMEOUT_S)
+        output = self._exchange(f"exec {sudo} 2>&1\n".encode(), COMMAND_TIMEOUT_S, _STATUS_OR_PROMPT)
         while not _STATUS.search(output):
-            output = self._exchange(os.fsencode(f"{next(passwords)}\n"), COMMAND_TIMEOUT_S)
+            output = self._exchange(os.fsencode(f"{next(passwords)}\n"), COMMAND_TIMEOUT_S, _STATUS_OR_PROMPT)
 
     def close(self) -> None:
-        """The shell runs its traps at the end of its input."""
+        """The program cleans up at the end of its input."""
         self._input.close()
         with contextlib.suppress(subprocess.TimeoutExpired):
             self._process.wait(COMMAND_TIMEOUT_S)
@@ -86,11 +86,11 @@ class Shell:
         self._input.close()
         self._output.close()
 
-    def _exchange(self, pending: bytes, limit_s: float) -> bytes:
-        """Send input, and return the output up to an exit status or a password prompt."""
+    def _exchange(self, pending: bytes, limit_s: float, end: re.Pattern[bytes]) -> bytes:
+        """Send input, and return the output once it contains ``end``."""
         deadline = time.monotonic() + limit_s
         output = b""
-        while not _is_complete(output):
+        while not end.search(output[-_TAIL_BYTES:]):
             writing = [self._input] if pending else []
             readable, writable, _ = select.select([self._output], writing, [], max(0.0, deadline - time.monotonic()))
             if not readable and not writable:
@@ -111,9 +111,8 @@ class Shell:
             return b""
 
 
-def _is_complete(output: bytes) -> bool:
-    tail = output[-_TAIL_BYTES:]
-    return _STATUS.search(tail) is not None or _PROMPT in tail
+def status_line(status: int) -> bytes:
+    return b"\nrelevo-done:%d\n" % status
 
 
 def _as_text(output: bytes) -> str:
@@ -171,9 +170,8 @@ class Operator:
         return [*logins, _Login(account, may_prompt=True)] if self._has_terminal else logins
 
     def _require_write_access(self, shell: Shell, address: str, directory: str) -> None:
-        if shell.run(f'if [ "$(id -u)" != 0 ] && [ ! -w {quote(directory)} ]; then echo needs-sudo; fi').endswith(
-            b"needs-sudo\n"
-        ):
+        test = f'if [ "$(id -u)" != 0 ] && [ ! -w {quote(directory)} ]; then echo needs-sudo; fi'
+        if b"needs-sudo\n" in shell.run(test):
             shell.become_root(self._passwords(address))
 
     def _passwords(self, address: str) -> Iterator[str]:

@@ -24,8 +24,8 @@ from relevo.cli.setup.parameters import ROLES, Parameters, parse_address, parse_
 from relevo.cli.setup.verify import Finding, Result
 from relevo.errors import HostError
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.decode_bom_and_newlines import as_utf_8
 from relevo.host.files.secret_files import MAX_PASSWORD
+from relevo.host.files.text_file import InvalidText, without_bom
 from relevo.model.subnet_interface import HostAddress
 from relevo.observe.snapshot import Snapshot
 from relevo.planes.registry import unavailable_reason
@@ -160,7 +160,10 @@ def _read_secret(name: str) -> str:
     if sys.stdin is None:  # closed by the caller
         return ""
     if not sys.stdin.isatty():
-        return as_utf_8(sys.stdin.buffer.read(MAX_TOKEN_BYTES)).decode(errors="surrogateescape")
+        try:
+            return without_bom(sys.stdin.buffer.read(MAX_TOKEN_BYTES)).decode(errors="surrogateescape")
+        except InvalidText as error:
+            raise HostError(f"cannot read the standard input: {error}") from None
     try:
         return getpass.getpass(f"{name} (it is not displayed): ")
     except (EOFError, UnicodeDecodeError):

@@ -13,7 +13,6 @@ import errno
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
-from itertools import zip_longest
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -226,8 +225,7 @@ class DaemonTable:
                 errors[index] = error.errno or errno.EINVAL
         if operations:
             reply = self._request(schema.Table(operations=list(operations.values()), show=False))
-            kinds = reply.kinds or [""] * len(operations)  # a daemon of an older release sends none
-            for index, reason, kind in zip(operations, reply.refused, kinds, strict=True):
+            for index, reason, kind in zip(operations, reply.refused, reply.kinds, strict=True):
                 errors[index] = _ERRNOS.get(kind, errno.EINVAL) if reason else 0
         return errors
 
@@ -276,7 +274,7 @@ class DaemonTable:
         for first in range(0, len(keys), BATCH):
             batch = keys[first : first + BATCH]
             reply = self._request(schema.Table(operations=[DeleteService(key) for key in batch], show=False))
-            for key, reason, kind in zip_longest(batch, reply.refused, reply.kinds):
+            for key, reason, kind in zip(batch, reply.refused, reply.kinds, strict=True):
                 if reason and kind != Kind.NO_SERVICE:
                     failures.append(f"cannot remove {key}: {reason}")
         if failures:

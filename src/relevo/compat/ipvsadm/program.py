@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache
 from io import StringIO, TextIOWrapper
 from pathlib import Path
-from typing import Final, TextIO
+from typing import BinaryIO, Final, TextIO
 
 import msgspec
 
@@ -29,8 +29,8 @@ from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, UsageError
 from relevo.compat.ipvsadm.parse_command_line import Request, Resolvers
 from relevo.compat.ipvsadm.table_backends import Table, active_table
 from relevo.errors import ControlError, HostError, PlaneError
-from relevo.host.files.decode_bom_and_newlines import InvalidText, text_lines
 from relevo.host.files.run_dir import directory_of_daemon
+from relevo.host.files.text_file import InvalidText, decode_text_file
 from relevo.model import ServiceKey
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot
@@ -220,7 +220,7 @@ def _batches(saved: TextIO) -> Iterator[list[Request]]:
     A daemon serves 50 requests per second, so a request for each line would make a large table take minutes.
     """
     changes: list[Request] = []
-    lines = text_lines(saved.buffer) if isinstance(saved, TextIOWrapper) else saved
+    lines = _text_lines(saved.buffer) if isinstance(saved, TextIOWrapper) else saved
     try:
         for request in map(_parse_line, lines):
             is_standalone = request is not None and request.command not in _CHANGES
@@ -237,6 +237,12 @@ def _batches(saved: TextIO) -> Iterator[list[Request]]:
         raise
     if changes:
         yield changes
+
+
+def _text_lines(stream: BinaryIO) -> Iterator[str]:
+    """Yield the lines of a stream as they arrive."""
+    for line in stream:
+        yield from decode_text_file(line).text.removesuffix("\n").split("\n")
 
 
 def _parse_line(line: str) -> Request | None:

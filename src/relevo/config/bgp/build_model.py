@@ -82,8 +82,7 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
                 hint = (
                     "use sorry_server_lvs_method DR, TUN or FULLNAT, or add 'symmetric' after the prefix if routing is symmetric"
                 )
-                with fields.diagnostics.advisory():
-                    fields.diagnostics.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
+                fields.diagnostics.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
     return tuple(announcements.values())
 
 

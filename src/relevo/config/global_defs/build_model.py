@@ -134,13 +134,11 @@ def check_script_security(root: Fields, defaults: Fields) -> None:
     servers = [server for fields in blocks for server in fields.given(REAL_SERVERS, [])]
     commands = [check for owner in (*blocks, *servers) for check in owner.get(CHECKS, ()) if check.block is MISC_CHECK]
     providers = [fields[ADDRESS_PROVIDER.key] for fields in blocks if ADDRESS_PROVIDER.key in fields]
-    blocking = _first_script((*blocks, *servers, *providers))
-    first = blocking or _first_script((*commands, defaults))  # release 0.1.0 accepted these scripts without the keyword
+    first = _first_script((*blocks, *servers, *providers, *commands, defaults))
     if first is not None:
         message = "scripts run without enable_script_security: any user who can modify a script can gain root"
         hint = "add enable_script_security and script_user to global_defs"
-        with root.diagnostics.advisory(blocking is None):
-            root.diagnostics.add(Severity.SECURITY, first.position(), message, hint, first.keyword)
+        root.diagnostics.add(Severity.SECURITY, first.position(), message, hint, first.keyword)
 
 
 def _first_script(blocks: Sequence[Fields]) -> Statement | None:

@@ -60,8 +60,7 @@ def _bus_name(cursor: Cursor) -> str:
     name = text("a name").read(cursor)
     if not re.fullmatch(_BUS_NAME, name):
         hint = "write two or more parts of letters, digits, _ and -, none starting with a digit, as in org.example.Vrrp1"
-        with cursor.diagnostics.advisory():
-            cursor.warn(f"'{name}' is not a valid D-Bus name: the bus rejects it", hint)
+        cursor.warn(f"'{name}' is not a valid D-Bus name: the bus rejects it", hint)
     return name
 
 
@@ -183,7 +182,6 @@ GLOBAL_DEFS: Final = Block(
         HEARTBEAT_TIMEOUT,
         WITNESS,
         NO_QUORUM_POLICY,
-        Keyword("without_proof", NO_QUORUM_POLICY.argument, "old name of no_quorum_policy", sets=NO_QUORUM_POLICY.key, since=RELEVO_ONLY),
         FENCE_SCRIPT,
         FENCE_TIMEOUT,
         SCRIPT_USER,

@@ -24,7 +24,6 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import (
     Argument,
-    advisory,
     boolean,
     choice,
     entries,
@@ -132,8 +131,7 @@ def _webhook(cursor: Cursor) -> str:
 def _last_webhook(previous: str, url: str, cursor: Cursor) -> str:
     if url != previous:
         hint = "to alert several chats, use a receiver that forwards the alerts"
-        with cursor.diagnostics.advisory():
-            cursor.warn("only one webhook is supported: the earlier webhook receives no alerts", hint, word=0)
+        cursor.warn("only one webhook is supported: the earlier webhook receives no alerts", hint, word=0)
     return url
 
 
@@ -151,7 +149,7 @@ MAIL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("smtp_alert_vrrp", boolean(), "send email alerts for VRRP instances and sync groups that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),
     Keyword("smtp_alert_checker", boolean(), "send email alerts for virtual and real servers that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),
     Keyword("no_email_faults", flag(), "send no email when a VRRP instance enters FAULT"),
-    Keyword("no_checker_emails", advisory(boolean()), "send email only when a real server enters or leaves service, not for individual health checks"),
+    Keyword("no_checker_emails", boolean(), "send email only when a real server enters or leaves service, not for individual health checks"),
 )  # fmt: skip
 
 

@@ -27,7 +27,6 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import (
     MAX_UINT,
     Argument,
-    advisory,
     boolean,
     flag,
     integer,
@@ -205,8 +204,8 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("bfd_priority", integer(-20, 19, "a nice value"), f"nice value of {_WITH_BFD}; the lower of this and `vrrp_priority` applies"),
     Keyword("bfd_rt_priority", _REALTIME, f"real-time priority of {_WITH_BFD}; the higher of this and `vrrp_rt_priority` applies"),
     Keyword("bfd_no_swap", flag(), f"lock the memory of {_WITH_BFD}"),
-    Keyword("bfd_cpu_affinity", advisory(Argument(_cpus, "N …", "", f"0..{MAX_CPUS - 1}")), f"CPUs for {_WITH_BFD}, in addition to those of `vrrp_cpu_affinity`"),
-    Keyword("bfd_process_name", advisory(Argument(_process_name, "NAME")), f"name of {_WITH_BFD} and has no other configured name"),
+    Keyword("bfd_cpu_affinity", Argument(_cpus, "N …", "", f"0..{MAX_CPUS - 1}"), f"CPUs for {_WITH_BFD}, in addition to those of `vrrp_cpu_affinity`"),
+    Keyword("bfd_process_name", Argument(_process_name, "NAME"), f"name of {_WITH_BFD} and has no other configured name"),
     MAX_AUTO_PRIORITY,
     AUTO_PRIORITY_DELAY,
     Keyword("umask", Argument(_umask, "N | NAME …", "", "0..0777"), "permission bits that are cleared on the files that the daemon creates", default_text="inherited from the parent process"),
@@ -214,7 +213,7 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("startup_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of startup_script", target="startup_script_timeout_s"),
     Keyword("shutdown_script", script(), "script to run at shutdown, after everything else"),
     Keyword("shutdown_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of shutdown_script", target="shutdown_script_timeout_s"),
-    Keyword("set_supplementary_groups", advisory(boolean()), "run scripts with the supplementary groups of their user", target="supplementary_groups"),
+    Keyword("set_supplementary_groups", boolean(), "run scripts with the supplementary groups of their user", target="supplementary_groups"),
     Keyword("use_symlink_paths", boolean(), "follow the symbolic links in the path of a script at every run, instead of resolving them at startup and at each reload"),
     Keyword("random_seed", integer(0, MAX_UINT, "a number"), "seed that makes the values of ${_RANDOM} repeatable"),
     *(keyword_def for pair in FIFO_KEYWORDS.values() for keyword_def in pair),
@@ -230,15 +229,15 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
         f"marker file that exists while the configuration is being read; {DEFAULT_RELOAD_FILE} if no path is given", target="marker", default_text="none",
     ),
     Keyword(
-        "reload_check_config", advisory(Argument(lambda cursor: _file(cursor) if cursor.has_more() else "/dev/null", "[PATH]")),
+        "reload_check_config", Argument(lambda cursor: _file(cursor) if cursor.has_more() else "/dev/null", "[PATH]"),
         "reject a reload if the new configuration has an error, a security risk, or a warning that the running one does not have; PATH receives the diagnostics", target="check_log", default_text="off",
     ),
     Keyword(
-        INCLUDE_CHECK, advisory(Argument(_include_check, "[[+|-]TYPE …]", "", " ".join(FAILURES))),
+        INCLUDE_CHECK, Argument(_include_check, "[[+|-]TYPE …]", "", " ".join(FAILURES)),
         "make a later `include` fatal if a file is unreadable (`read`), or if nothing matches a name (`match`), a wildcard (`wildcard_match`) or an alternative in braces (`brace_match`); "
         "`+` adds a type, `-` removes one, and no argument selects all", default_text="none",
     ),
-    Keyword("config_save_dir", advisory(Argument(_file, "DIRECTORY")), "directory that receives the expanded configuration at startup and at each reload, as keepalived.conf.PID.N", target="save_directory", default_text="none"),
+    Keyword("config_save_dir", Argument(_file, "DIRECTORY"), "directory that receives the expanded configuration at startup and at each reload, as keepalived.conf.PID.N", target="save_directory", default_text="none"),
     *(
         Keyword(f"{name}_dump_file", text("a file"), f"file to which the {name} dump is written on {signal}, in keepalived's format", target=name, default_text="none with relevo run")
         for name, signal in (("state", "SIGUSR1"), ("stats", "SIGUSR2"), ("json", "SIGRTMIN+2"))

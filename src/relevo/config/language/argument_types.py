@@ -165,16 +165,6 @@ def boolean(*, value: bool = True) -> Argument[bool]:
     )
 
 
-def advisory(argument: Argument[T]) -> Argument[T]:
-    """``argument`` for a keyword that an earlier release did not validate: see ``Diagnostics.advisory``."""
-
-    def read(cursor: Cursor) -> T:
-        with cursor.diagnostics.advisory():
-            return argument.read(cursor)
-
-    return msgspec.structs.replace(argument, read=read)
-
-
 def flag(*, value: bool = True) -> Argument[bool]:
     """A switch without an argument. As in keepalived, even ``off`` after it turns it on. ``value`` is as in ``boolean``."""
 

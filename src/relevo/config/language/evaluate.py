@@ -10,7 +10,6 @@ the keyword has parsed before, and one for a block that is only appended to a li
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -176,8 +175,7 @@ def _report_unsupported(keyword: Keyword[Any], value: Any, cursor: Cursor, field
 def report_missing(keyword: Keyword[Any], cursor: Cursor) -> None:
     """Warn that the function of a keyword is missing."""
     message = f"'{keyword.name}' is not implemented yet: {keyword.reason or 'it is ignored'}"
-    with nullcontext() if keyword.fails_strict else cursor.diagnostics.advisory():
-        cursor.report(Severity.WARNING, message, "see relevo.conf(5) for the support level of each keyword", word=0)
+    cursor.report(Severity.WARNING, message, "see relevo.conf(5) for the support level of each keyword", word=0)
 
 
 def _check_prerequisite(keyword: Keyword[Any], fields: Fields, statement: Statement) -> bool:

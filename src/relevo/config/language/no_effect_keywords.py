@@ -43,11 +43,11 @@ def no_effect(name: str, argument: Argument[Any], help_text: str, reason: str) -
 
 
 def not_implemented(
-    name: str, argument: Argument[Any], help_text: str, reason: str, *, conditional: bool = False, fails_strict: bool = False
+    name: str, argument: Argument[Any], help_text: str, reason: str, *, conditional: bool = False
 ) -> Keyword[Any]:
     """Declare a keyword whose function is missing; ``reason`` describes the behaviour without it."""
     support = SupportLevel.NOT_IMPLEMENTED
-    return Keyword(name, argument, help_text, support=support, reason=reason, conditional=conditional, fails_strict=fails_strict)
+    return Keyword(name, argument, help_text, support=support, reason=reason, conditional=conditional)
 
 
 # -- global_defs -----------------------------------------------------------------------------------------------------
@@ -94,7 +94,7 @@ ROOT_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     not_implemented("linkbeat_use_polling", flag(), "polls the link state of interfaces instead of using netlink events", _LINKBEAT),
     not_implemented("linkbeat_interfaces", LINES, "interfaces whose link state is polled", _LINKBEAT),
     no_effect("namespace_with_ipsets", flag(), "allows the use of ipsets in a network namespace", _FIREWALL),
-    not_implemented("net_namespace_ipvs", WORDS, "network namespace for the IPVS virtual servers", "virtual servers are created in the daemon's namespace (net_namespace)", fails_strict=True),
+    not_implemented("net_namespace_ipvs", WORDS, "network namespace for the IPVS virtual servers", "virtual servers are created in the daemon's namespace (net_namespace)"),
 )  # fmt: skip
 
 

@@ -118,8 +118,6 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """For a ``support`` other than ``SUPPORTED``: the consequence for the user."""
     conditional: bool = False
     """For ``NOT_IMPLEMENTED``: whether the function is missing only in some configurations, which the model builder reports."""
-    fails_strict: bool = False
-    """For ``NOT_IMPLEMENTED``: whether its warning prevents ``relevo run --strict``. See ``Diagnostics.advisory``."""
 
     # A declaration does not give the remaining fields. They are computed once, because parsing needs them for every line.
     key: str = ""

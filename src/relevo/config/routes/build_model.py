@@ -50,8 +50,7 @@ class RouteBuilder:
             if not all(hop.gateway or hop.device for hop in hops):
                 message = f"the route to {route.destination} has no gateway or interface: ignored"
                 hint = "add via ADDRESS or dev INTERFACE"
-                with fields.diagnostics.advisory(bool(route.next_hops)):
-                    fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
+                fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
                 continue
             if not any(hop.device for hop in route.next_hops) and "no_track" not in line.at.args:
                 message = f"the route to {route.destination} has no interface: Relevo monitors it, but keepalived does not"

@@ -148,8 +148,7 @@ def _values(cursor: Cursor) -> dict[str, Any]:
         elif word != "type":  # "type" may precede an action
             raise reject_option(cursor, word, "rule")
     if actions > 1:
-        with cursor.diagnostics.advisory():
-            cursor.warn("the rule has more than one action or table; keepalived ignores such a rule", "write only one of them")
+        cursor.warn("the rule has more than one action or table; keepalived ignores such a rule", "write only one of them")
     return values
 
 

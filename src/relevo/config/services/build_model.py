@@ -299,8 +299,7 @@ def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_
     forwarding = fields.given(SORRY_METHOD, fields.effective(KIND)).forwarding
     if (":" in declared.address) != (":" in service.address) and not may_mix_ip_versions(fields, forwarding):
         message = f"sorry server {declared} and the virtual server have different IP versions: ignored"
-        with fields.diagnostics.advisory():
-            fields.report(Severity.ERROR, SORRY_SERVER.key, message, MIXED_VERSIONS_HINT)
+        fields.report(Severity.ERROR, SORRY_SERVER.key, message, MIXED_VERSIONS_HINT)
         return None
     if forwarding not in KEEPS_PORT:
         if declared.port:
@@ -310,8 +309,7 @@ def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_
             fields.report(Severity.NOTE, SORRY_SERVER.key, message, "add the port after the sorry server's address")
     if declared.port and client_ports - {declared.port}:
         message = f"{forwarding} cannot change the port: {port or 'the original destination port'} is used"
-        with fields.diagnostics.advisory():
-            fields.report(Severity.WARNING, SORRY_SERVER.key, message, "use the port of the virtual server")
+        fields.report(Severity.WARNING, SORRY_SERVER.key, message, "use the port of the virtual server")
     return Endpoint(declared.address, port)
 
 
@@ -342,8 +340,7 @@ def _disable_inapplicable_flags(fields: Fields, protocol: Protocol, members: Seq
     off = {}
     if HA_SUSPEND.key in fields and any(member.mark for member in members):
         message = "ha_suspend has no effect for a firewall mark, which has no address: ignored, as in keepalived"
-        with fields.diagnostics.advisory("mark" not in fields):
-            fields.report(Severity.WARNING, HA_SUSPEND.key, message, "remove the line")
+        fields.report(Severity.WARNING, HA_SUSPEND.key, message, "remove the line")
         off["ha_suspend"] = False
     if ONE_PACKET.key in fields and protocol is not Protocol.UDP and not all(member.mark for member in members):
         fields.report(Severity.WARNING, ONE_PACKET.key, "ops applies only to UDP: ignored", "remove the line")
@@ -454,8 +451,7 @@ def _group_members(fields: Fields, group: Group) -> tuple[Member, ...]:
     if len(same_version) == len(members) or _all_may_mix_ip_versions(fields):
         return members
     message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4}, the version of its first member, is used"
-    with fields.diagnostics.advisory(SORRY_SERVER.key in fields):
-        fields.report(Severity.ERROR, "", message, f"use one group per IP version; {MIXED_VERSIONS_HINT}")
+    fields.report(Severity.ERROR, "", message, f"use one group per IP version; {MIXED_VERSIONS_HINT}")
     return same_version
 
 

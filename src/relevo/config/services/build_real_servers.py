@@ -87,8 +87,7 @@ def real_servers(fields: Fields, enclosing: EnclosingBlocks, service: Endpoint, 
         declared = endpoint_of(block)
         if declared.address == ANY.address:  # ``real_server *`` is the template for ``discovered``
             if DISCOVER.key not in fields:
-                with block.diagnostics.advisory():
-                    block.report(Severity.WARNING, "", "'real_server *' has no effect without discover", "add a discover line")
+                block.report(Severity.WARNING, "", "'real_server *' has no effect without discover", "add a discover line")
             continue
         block.enclosing = enclosing
         server = _server(block, declared, service, defaults)

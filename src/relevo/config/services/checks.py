@@ -169,8 +169,7 @@ def bind_to(fields: Fields, connect: Endpoint) -> Endpoint | None:
     if address is None:
         if BIND_PORT.key in fields:
             message = "bind_port requires bindto: ignored, as in keepalived"
-            with fields.diagnostics.advisory():
-                fields.report(Severity.WARNING, BIND_PORT.key, message, "add bindto; 0.0.0.0 or :: means any address")
+            fields.report(Severity.WARNING, BIND_PORT.key, message, "add bindto; 0.0.0.0 or :: means any address")
         return None
     if connect.address != ANY.address and (":" in address) != (":" in connect.address):
         message = f"bindto {address} and the checked address {connect.address} have different IP versions: ignored"

@@ -76,9 +76,6 @@ SYN_CHALLENGE: Final[Keyword[int | None]] = Keyword(
     default_text="off",
     since=RELEVO_ONLY,
 )
-_OLD_NAME: Final = Keyword(
-    "syn_proof", SYN_CHALLENGE.argument, "old name of syn_challenge", sets=SYN_CHALLENGE.key, since=RELEVO_ONLY
-)
 SRC_CONN_RATE: Final[Keyword[ConnectionRate]] = Keyword(
     "src_conn_rate",
     Argument(_conn_rate, "[N [burst N]]", "/s", f"1..{MAX_CONN_RATE}"),
@@ -102,7 +99,7 @@ SRC_IPMASK: Final[Keyword[tuple[int, int]]] = Keyword(
     default=DEFAULT_PREFIXES,
     since=RELEVO_ONLY,
 )
-FLOOD_PROTECTION_KEYWORDS: Final = (SYN_CHALLENGE, _OLD_NAME, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)
+FLOOD_PROTECTION_KEYWORDS: Final = (SYN_CHALLENGE, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)
 _KEYS: Final = frozenset(keyword_def.key for keyword_def in FLOOD_PROTECTION_KEYWORDS)
 
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from relevo.config.language.argument_cursor import Cursor
-from relevo.config.language.argument_types import Argument, advisory, integer
+from relevo.config.language.argument_types import Argument, integer
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.services.groups import MAX_MARK
@@ -45,7 +45,7 @@ def _table(cursor: Cursor) -> str:
 
 ENABLE: Final = Keyword(
     "nftables_ipvs",
-    advisory(Argument(_table, "[TABLE]")),
+    Argument(_table, "[TABLE]"),
     "apply persistence across all addresses and ports of a `virtual_server_group`; the `ipvs` data plane marks their packets "
     "in this nftables table",
     default_text=f"off; {MarkChain().table} without a value",
@@ -120,8 +120,7 @@ def _with_client_ports(service: VirtualServer, fields: Fields) -> VirtualServer:
         endpoint = Endpoint(server.endpoint.address) if keeps_port else server.endpoint
         if endpoint in servers:
             message = f"with nftables_ipvs, real server {server.endpoint} is the same as an earlier one: ignored"
-            with fields.diagnostics.advisory():
-                fields.report(Severity.WARNING, "", message, "list each address once, with the checks of all its ports")
+            fields.report(Severity.WARNING, "", message, "list each address once, with the checks of all its ports")
         servers.setdefault(
             endpoint, replace(server, endpoint=endpoint, written_port=server.endpoint.port) if keeps_port else server
         )

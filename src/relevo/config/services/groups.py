@@ -129,8 +129,7 @@ def _service_members(line: Cursor) -> Iterator[Member]:
         return
     listed, (port, last_port) = addresses(line), _ports(line)
     if line.has_more():
-        with line.diagnostics.advisory():
-            line.warn(f"'{line.word()}' and the rest of the line are ignored", "write a line for each address and port")
+        line.warn(f"'{line.word()}' and the rest of the line are ignored", "write a line for each address and port")
     for address in listed:
         yield Member(Endpoint(address, port), last_port=last_port)
 

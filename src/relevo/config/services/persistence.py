@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from relevo.config.language.argument_cursor import Cursor, is_decimal
-from relevo.config.language.argument_types import Argument, advisory
+from relevo.config.language.argument_types import Argument
 from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
 from relevo.config.language.registry import Keyword, Role
@@ -72,7 +72,7 @@ def _engine(cursor: Cursor) -> str:
 
 ENGINE: Final = Keyword(
     "persistence_engine",
-    advisory(Argument(_engine, "NAME")),
+    Argument(_engine, "NAME"),
     "IPVS module that identifies a persistent session instead of the client's address; `sip` uses the Call-ID of SIP over UDP; "
     "requires `persistence_timeout` and the `ipvs` data plane",
     default_text="none",
@@ -115,8 +115,7 @@ def persistence_engine(fields: Fields, timeout_s: int) -> str:
     engine = fields.effective(ENGINE)
     if engine and not timeout_s:
         message = "persistence_engine requires persistence: ignored, as in keepalived"
-        with fields.diagnostics.advisory():
-            fields.report(Severity.WARNING, ENGINE.key, message, "add persistence_timeout")
+        fields.report(Severity.WARNING, ENGINE.key, message, "add persistence_timeout")
         return ""
     return engine
 
@@ -130,8 +129,7 @@ def _declared_length(fields: Fields, *, ipv6: bool) -> int | str | None:
     is_length = length != 0 and is_decimal(written, 128)
     if ipv6 and not is_length:
         message = f"invalid IPv6 prefix length '{written}': ignored, as in keepalived"
-        with fields.diagnostics.advisory():
-            fields.report(Severity.ERROR, GRANULARITY.key, message, "write a length from 1 to 128, such as 64")
+        fields.report(Severity.ERROR, GRANULARITY.key, message, "write a length from 1 to 128, such as 64")
         return None
     if not ipv6 and is_length:
         message = f"{length} is treated as a prefix length; keepalived treats it as the netmask 0.0.0.{length}"

@@ -10,7 +10,6 @@ from __future__ import annotations
 import enum
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
 from typing import Final
 
 import msgspec
@@ -63,8 +62,6 @@ class Diagnostic(msgspec.Struct, frozen=True):
     message: str
     hint: str = ""
     keyword: str = ""
-    advisory: bool = False
-    """Whether an earlier release accepted the file without this diagnostic; see ``Diagnostics.advisory``."""
     loss: Loss | None = None
 
 
@@ -92,8 +89,6 @@ class Diagnostics:
         """Whether nothing was read because the files are too large."""
         self.added = 0
         """The number of diagnostics so far, including those that were only counted."""
-        self._strict_failure_index: int | None = None
-        self._advisory = False
         self._likely_mistakes: dict[Diagnostic, None] = {}  # an ordered set
         self._recorded: set[tuple[Position, str]] = set()
         self._losses: set[str] = set()
@@ -109,20 +104,6 @@ class Diagnostics:
         for lines in self.sources.values():
             masked = {line: secrets.masked(line) for line in set(lines)}  # once per distinct line: large files repeat their lines
             lines[:] = [masked[line] for line in lines]
-
-    @contextmanager
-    def advisory(self, condition: bool = True) -> Iterator[None]:
-        """Report the diagnostics of the ``with`` block as usual, but do not let them fail ``relevo run --strict``.
-
-        This is required for every diagnostic about a file that an earlier release accepted: after an upgrade, the daemon must
-        start again. ``condition`` selects the accepted files, if that release rejected others for the same reason. The
-        severities ``FATAL`` and ``MISSING`` always prevent a start.
-        """
-        outer, self._advisory = self._advisory, self._advisory or condition
-        try:
-            yield
-        finally:
-            self._advisory = outer
 
     def add(
         self,
@@ -144,15 +125,13 @@ class Diagnostics:
         is_new_loss = loss is not None and message not in self._losses and len(self._losses) < MAX_DIAGNOSTICS
         if is_new_loss:
             self._losses.add(message)
-        if self._strict_failure_index is None and severity is not Severity.NOTE and not self._advisory:
-            self._strict_failure_index = len(self.items)  # kept even beyond the limit
-        elif self._counts[severity] > MAX_DIAGNOSTICS and not is_new_loss:
+        if self._counts[severity] > MAX_DIAGNOSTICS and not is_new_loss:
             self._first_omitted.setdefault(severity, position)
             return
         self._recorded.add((position, message))
         line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
-        self.items.append(Diagnostic(severity, position, message, hint, keyword, self._advisory, loss))
+        self.items.append(Diagnostic(severity, position, message, hint, keyword, loss))
 
     def add_likely_mistake(self, position: Position, message: str, hint: str, keyword: str) -> None:
         """Record a lint warning that needs the text, not only the model. It is withheld, because ``keepalived -t`` has none."""
@@ -168,8 +147,8 @@ class Diagnostics:
             self.hide_secrets()
 
     def strict_failure(self) -> Diagnostic | None:
-        """Return the first recorded diagnostic that fails ``relevo run --strict``: neither a note nor advisory."""
-        return None if self._strict_failure_index is None else self.items[self._strict_failure_index]
+        """Return the first recorded diagnostic that fails ``relevo run --strict``."""
+        return next((diagnostic for diagnostic in self.items if diagnostic.severity is not Severity.NOTE), None)
 
     def summarise_omitted(self) -> None:
         """Add a summary for each severity of which some diagnostics were omitted."""

@@ -1,7 +1,7 @@
 """Lint rules: settings that are valid and work as in keepalived, but are probably mistakes.
 
 ``relevo check`` adds these to the compiler's diagnostics. The compiler itself does not report them: ``keepalived -t`` accepts
-such a file, so ours must too, and a daemon that has run with it under ``--strict`` must be able to start again.
+such a file, so ours must too.
 
 A rule inspects the model and yields a ``ModelDiagnostic`` with the path of the line to point at. An uncertain rule reports
 nothing. ``likely_mistakes`` yields the likely mistakes, and the other public rules yield notes about settings that may be

@@ -130,8 +130,7 @@ def sessions(blocks: Mapping[str, Fields]) -> tuple[BfdSession, ...]:
         first = by_endpoints.setdefault((session.neighbour, session.source, session.multihop), session)
         if first is not session:
             message = f"bfd_instance '{name}' has the same addresses as '{first.name}': ignored"
-            with fields.diagnostics.advisory():
-                fields.report(Severity.ERROR, "name", message, f"use '{first.name}' in all trackers and checks")
+            fields.report(Severity.ERROR, "name", message, f"use '{first.name}' in all trackers and checks")
     return tuple(by_endpoints.values())
 
 

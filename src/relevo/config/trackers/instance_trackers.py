@@ -131,8 +131,7 @@ def _unweight_needed_interfaces(
         kind, name = line.tracked.kind, line.tracked.name
         if kind is TrackerKind.INTERFACE and name in needed and (line.tracked.weight or line.tracked.reverse):
             message = f"weight 0 is used, as in keepalived: '{instance.name}' has its adverts, an address or a route on {name}"
-            with fields.diagnostics.advisory():
-                line.warn(fields, message, "add no_track after the address or route, or use weight 0")
+            line.warn(fields, message, "add no_track after the address or route, or use weight 0")
             kept.append(msgspec.structs.replace(line, tracked=Tracked(kind, name)))
         else:
             kept.append(line)

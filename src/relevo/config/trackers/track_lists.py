@@ -74,8 +74,7 @@ def _reference(line: Cursor, expected: str, max_weight: int, read_name: Callable
         reverse = option == "reverse"
         if "weight" not in line.statement.args[: line.position] and read_name is not _service:  # keepalived lacks that list
             message = f"'{option}' has no weight before it: the line is ignored, as in keepalived"
-            with line.diagnostics.advisory():
-                raise line.reject(message, f"write {name} weight N {option}")
+            raise line.reject(message, f"write {name} weight N {option}")
     return Reference(name, weight, reverse)
 
 
@@ -214,13 +213,11 @@ class TrackerResolver:
             fields.diagnostics.add(Severity.ERROR, position, message, f"declare it: {DECLARED_BY[kind]} {name} {{ … }}", keyword)
         elif kind is TrackerKind.BFD and not is_available(self._declared.blocks[kind][name], FOR_VRRP):
             message = f"bfd_instance '{name}' has 'checker' without 'vrrp': it is not tracked, as in keepalived"
-            with fields.diagnostics.advisory():
-                fields.diagnostics.add(Severity.WARNING, position, message, "add 'vrrp' to the bfd_instance", keyword)
+            fields.diagnostics.add(Severity.WARNING, position, message, "add 'vrrp' to the bfd_instance", keyword)
             return None
         elif self._declared.is_declared_after(kind, name, fields.cursor.statement):
             message = f"{keyword} '{name}' is declared after this line: ignored, as in keepalived"
-            with fields.diagnostics.advisory():
-                fields.diagnostics.add(Severity.ERROR, position, message, "move the declaration before this block", keyword)
+            fields.diagnostics.add(Severity.ERROR, position, message, "move the declaration before this block", keyword)
             return None
         return weight
 

@@ -108,8 +108,7 @@ def _prefix_length(cursor: Cursor, address: str, text: str | None) -> int:
     leading_digits = text.removesuffix(text.lstrip("0123456789"))  # "24" of "24;"
     length = int(leading_digits) if is_decimal(leading_digits, max_length) else max_length
     message = f"invalid prefix length '/{text}': /{length} is used, as in keepalived"
-    with cursor.diagnostics.advisory(not text.isascii()):
-        cursor.report(Severity.ERROR, message, f"use a length in 0..{max_length}; netmasks are not supported")
+    cursor.report(Severity.ERROR, message, f"use a length in 0..{max_length}; netmasks are not supported")
     return length
 
 

@@ -21,7 +21,6 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import (
     Argument,
-    advisory,
     boolean,
     flag,
     flag_or_off,
@@ -96,7 +95,7 @@ INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("notify_master_rx_lower_pri", script(), "script to run when the master receives an advert with a lower priority", target="lower_priority", repeat=Repeat.FIRST),
     PRIORITY_CHANGES,
     Keyword("notify_deleted", Argument(_optional_script, "[COMMAND [USER [GROUP]]]", is_script=True), "script to run when a reload removes the instance", target="deleted", repeat=Repeat.FIRST),
-    Keyword("check_unicast_src", advisory(flag_or_off()), "accept unicast adverts only from the addresses in `unicast_peer`", inherits=("global_defs.vrrp_check_unicast_src",)),
+    Keyword("check_unicast_src", flag_or_off(), "accept unicast adverts only from the addresses in `unicast_peer`", inherits=("global_defs.vrrp_check_unicast_src",)),
     Keyword("track_src_ip", flag(), "enter FAULT when the source address of the adverts is missing; always enabled for a backup with unicast or IPv6"),
     Keyword("promote_secondaries", flag(), "set the interface's promote_secondaries sysctl, so that removing a subnet's primary address keeps its other addresses"),
     Keyword("timer_expired_backup", _STALL, "become backup after the master has stalled for longer than the backups wait for adverts", target="backup_after_stall"),

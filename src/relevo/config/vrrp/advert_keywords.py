@@ -22,7 +22,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor
-from relevo.config.language.argument_types import Argument, advisory, boolean, flag_or_off, integer, multicast
+from relevo.config.language.argument_types import Argument, boolean, flag_or_off, integer, multicast
 from relevo.config.language.defaults import defaults_of
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.model import VrrpInstance, VrrpTransport
@@ -53,7 +53,7 @@ GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_lower_prio_no_advert", boolean(), "as master, send no immediate advert in reply to an advert with a lower priority"),
     Keyword("vrrp_higher_prio_send_advert", boolean(), "as master, send a final advert before stepping down for a higher priority"),
     Keyword("vrrp_skip_check_adv_addr", flag_or_off(), "do not check the address list of an advert from the same master as the previous advert"),
-    Keyword("v3_checksum_as_v2", advisory(flag_or_off(value=False)), "compute the VRRPv3 checksum over IPv4 without the pseudo-header, as RFC 9568 and hardware routers do"),
+    Keyword("v3_checksum_as_v2", flag_or_off(value=False), "compute the VRRPv3 checksum over IPv4 without the pseudo-header, as RFC 9568 and hardware routers do"),
 )  # fmt: skip
 
 VERSION: Final = Keyword(

@@ -167,8 +167,7 @@ def peers(fields: Fields, *, ipv6: bool) -> tuple[str, ...]:
         if is_ipv6(peer.value.address) != ipv6:
             message = f"peer {peer.value.address} has a different IP version than the VIPs: ignored"
             hint = "use the peer's address of the VIPs' IP version"
-            with fields.diagnostics.advisory(not fields.given(ADDRESSES)):
-                fields.diagnostics.add(Severity.ERROR, peer.at.position(1), message, hint, PEERS.name)
+            fields.diagnostics.add(Severity.ERROR, peer.at.position(1), message, hint, PEERS.name)
         else:
             peer_addresses[peer.value.address] = None
     if declared and not peer_addresses:
@@ -196,8 +195,7 @@ def source(fields: Fields, *, ipv6: bool) -> str:
     declared = fields.given(SOURCE, "")
     if declared and is_ipv6(declared) != ipv6:
         message = f"source address {declared} has a different IP version than the VIPs: ignored"
-        with fields.diagnostics.advisory(not fields.given(ADDRESSES)):
-            fields.report(Severity.ERROR, SOURCE.key, message, "use a local address of the VIPs' IP version")
+        fields.report(Severity.ERROR, SOURCE.key, message, "use a local address of the VIPs' IP version")
         return ""
     return declared
 

@@ -111,8 +111,7 @@ class InstanceBuilder:
                 "connections"
             )
             hint = "use the name of an existing instance, or omit the instance"
-            with self._defaults.diagnostics.advisory():
-                self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, hint)
+            self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, hint)
 
     def _claim_destinations(self, instance: VrrpInstance, fields: Fields) -> bool:
         """Reserve the destinations of the instance's adverts; return false if an earlier instance has one of them."""
@@ -206,8 +205,8 @@ class InstanceBuilder:
             message = "connection sync is already configured: this line is ignored, as in keepalived"
             fields.report(Severity.WARNING, SYNC_INTERFACE.key, message, "keep only lvs_sync_daemon in global_defs")
             return
-        # With this keyword, keepalived (vrrp.c) has the sync ID 0, with which it accepts every ID. Earlier Relevo releases send
-        # and accept only the VRID. This node works with both if it sends the VRID, and accepts every ID.
+        # With this keyword, keepalived (vrrp.c) has the sync ID 0, with which it accepts every ID. Peers that use
+        # lvs_sync_daemon accept only the VRID. This node works with both if it sends the VRID, and accepts every ID.
         self.sync_daemon = SyncDaemon(interface=interface, instance=name, accepts_any_id=True)
 
 
@@ -265,7 +264,6 @@ def _preempt_delay(fields: Fields, starts_as_master: bool) -> float:
     preempts = fields.effective(PREEMPT) or fields.effective(PREEMPT_FAILING) or fields.given(PRIORITY) == PRIORITY_OWNER
     if delay and (starts_as_master or not preempts):
         message = "preempt_delay has no effect with state MASTER or nopreempt: ignored"
-        with fields.diagnostics.advisory(fields.given(PRIORITY) == PRIORITY_OWNER):
-            fields.report(Severity.WARNING, PREEMPT_DELAY.key, message, "use state BACKUP without nopreempt")
+        fields.report(Severity.WARNING, PREEMPT_DELAY.key, message, "use state BACKUP without nopreempt")
         return 0.0
     return delay

@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.config.language.argument_cursor import Cursor, Rejected
-from relevo.config.language.argument_types import Argument, advisory, boolean
+from relevo.config.language.argument_types import Argument, boolean
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
@@ -38,7 +38,7 @@ def _vrrp_strict(cursor: Cursor) -> bool:
 
 VRRP_STRICT: Final = Keyword(
     "vrrp_strict",
-    advisory(Argument(_vrrp_strict, "[on|off]", absent=False)),
+    Argument(_vrrp_strict, "[on|off]", absent=False),
     "enforce the VRRP RFC in all instances: no authentication, no preempt_delay, packets to the VIPs are dropped by "
     "default, and `state MASTER` requires priority 255",
 )

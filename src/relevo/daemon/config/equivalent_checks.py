@@ -5,15 +5,17 @@ Only the program, the port and the path of a command are repeated, because its o
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterator
 from typing import Final
+from urllib.parse import SplitResult, urlsplit
 
 from relevo.host.files.watched_files import read_head
 from relevo.model import Configuration, Script
 
 MAX_SCRIPT_BYTES: Final = 1 << 16
-_URL: Final = re.compile(r"\b(curl|wget)\b.*?\b(https?)://(?:[^\s/@]*@)?(\[[^]]*\]|[^\s/:\"']+)(?::(\d+))?(/[\w./-]*)?")
+_DOWNLOAD: Final = re.compile(r"\b(curl|wget)\b.*?\b(https?://[^\s\"';|&)`]+)")
 _PORT: Final = re.compile(r"(?:(/dev/tcp)/[^\s/]+/|\b(nc|ncat)\b.*\s)(\d+)\b")
 _PROCESS_TEST: Final = re.compile(r"\b(killall|pkill|pgrep|pidof|systemctl)\b")
 _CLIENTS: Final = {
@@ -54,15 +56,20 @@ def text_of(script: Script) -> str:
 
 
 def _replacement(text: str) -> tuple[str, str] | None:
-    if found := _URL.search(text):
-        program, scheme, host, port, path = found.groups()
-        lines = ["connect_ip ADDRESS"] if host not in ("localhost", "127.0.0.1", "[::1]") else []
-        lines += [f"connect_port {port}"] if port else []
-        lines.append(f"url {{ path {path or '/'} }}")
-        one_per_line = ", with each keyword on its own line" if len(lines) > 1 else ""
-        return program, f"{'SSL_GET' if scheme == 'https' else 'HTTP_GET'} {{ {' '.join(lines)} }}{one_per_line}"
+    if found := _DOWNLOAD.search(text):
+        with contextlib.suppress(ValueError):  # the port is a variable
+            return found[1], _http_check(urlsplit(found[2]))
     if found := _CLIENT.search(text):
         return found[1], _CLIENTS[found[1]]
     if found := _PORT.search(text):
         return found[1] or found[2], f"TCP_CHECK {{ connect_port {found[3]} }}"
     return None
+
+
+def _http_check(url: SplitResult) -> str:
+    lines = [] if url.hostname in ("localhost", "127.0.0.1", "::1") else ["connect_ip ADDRESS"]
+    if url.port:
+        lines.append(f"connect_port {url.port}")
+    lines.append(f"url {{ path {url.path or '/'} }}")
+    one_per_line = ", with each keyword on its own line" if len(lines) > 1 else ""
+    return f"{'SSL_GET' if url.scheme == 'https' else 'HTTP_GET'} {{ {' '.join(lines)} }}{one_per_line}"

@@ -8,6 +8,7 @@ This lets all nodes of a cluster switch simultaneously to a configuration that i
 from __future__ import annotations
 
 import asyncio
+import codecs
 import re
 import time
 from collections.abc import Callable
@@ -17,7 +18,6 @@ from typing import Final
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.request_handlers import reload_for
 from relevo.fsm.reporting import ClearProblem, Incident, raise_or_clear
-from relevo.host.files.decode_bom_and_newlines import as_utf_8
 from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.path_security import remove_file
 from relevo.host.files.watched_files import FileWatcher
@@ -157,7 +157,7 @@ def _first_line(path: str) -> str | None:
         raise
     except (OSError, ValueError):
         return None
-    return as_utf_8(data).decode("ascii", "replace").partition("\n")[0] if data else None
+    return data.removeprefix(codecs.BOM_UTF8).decode("ascii", "replace").partition("\n")[0] if data else None
 
 
 def _format_time(at: float | None) -> str:

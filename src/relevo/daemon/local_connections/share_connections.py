@@ -39,7 +39,7 @@ TRAFFIC_INTERVAL: Final = 32
 COMMAND_PAUSE_S: Final = 0.004
 """With this pause, the receiver remembers the outcomes of other commands for as long as they are retransmitted."""
 _SUBJECT: Final = "reset_connections after a crash"
-_LASTING_REFUSALS: Final = (SharingRefusal.OLDER_RELEASE, SharingRefusal.NOT_CONFIGURED, SharingRefusal.INVALID)
+_LASTING_REFUSALS: Final = (SharingRefusal.NOT_CONFIGURED, SharingRefusal.INVALID)
 
 
 class ConnectionSharing:

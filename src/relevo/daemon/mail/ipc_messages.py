@@ -17,8 +17,7 @@ SecretKind = Literal["password", "webhook"]
 class UnsavedChanges(msgspec.Struct, frozen=True, tag=True):
     """Entries of ``alerts.spool.Unsaved``; ``None`` removes one.
 
-    The supervisor sends all entries as its first message, and the process then sends each change. The supervisor of an earlier
-    release does not know this message, so it neither sends nor receives it.
+    The supervisor sends all entries as its first message, and the process then sends each change.
     """
 
     entries: dict[str, str | None]

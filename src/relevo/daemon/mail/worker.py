@@ -46,10 +46,7 @@ IDLE_S: Final = 5.0
 
 def serve(directory: Path, sock: socket.socket) -> None:
     """Run the process. ``directory`` is the queue directory."""
-    serve_channel(directory, AsyncChannel(sock, ToWorker, worker=True))
-
-
-def serve_channel(directory: Path, channel: AsyncChannel[ToWorker]) -> None:
+    channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     default_sender = DefaultSender()  # while this process has the daemon's user
     queue_errors = _enter_queue_directory(directory)
     errors = sandbox.confine(ROLE, ((directory, OWN), *sandbox.extra_resolver_paths()))
@@ -86,7 +83,6 @@ class Mailer:
 
         self.channel = channel
         self._unsaved = Unsaved()
-        self._sends_unsaved = False
         spool = Spool(Path(), legacy_format=(legacy_queue.SUFFIX, legacy_queue.convert_eml), unsaved=self._unsaved)
         self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, default_sender)
         spool = Spool(Path(), ".webhook", unsaved=self._unsaved)
@@ -126,7 +122,6 @@ class Mailer:
             match message:
                 case UnsavedChanges(entries=entries):
                     self._unsaved.entries = {key: alert or "" for key, alert in entries.items()}
-                    self._sends_unsaved = True
                 case Settings(mail=mail, router_id=router_id):
                     self.mail.configure(mail, router_id)
                     self.webhook.configure(mail, router_id or socket.gethostname())
@@ -159,7 +154,7 @@ class Mailer:
 
     def _send_unsaved(self) -> None:
         changes, self._unsaved.changes = self._unsaved.changes, {}
-        if changes and self._sends_unsaved:
+        if changes:
             self.channel.send(UnsavedChanges(changes))
 
     def _report(self) -> None:

@@ -70,10 +70,10 @@ class VerifiedReloads(Component):
         peers = await Coordinator(daemon, self.participant, "", schema.VerifiedReload(all_nodes=True)).find_nodes()
         candidate = await read_usable(daemon, daemon.options.file, force=force)
         if await other_procedure(daemon, candidate.configuration, all_nodes=True):
-            return schema.SharedFiles([], [])  # the reload then refuses the file, and records it as rejected
+            return schema.SharedFiles([])  # the reload then refuses the file, and records it as rejected
         files = _shared_files(source_digests(candidate.texts), daemon.rollback_store)
         directories = {os.path.dirname(file.path) for file in candidate.texts.files[1:] if file.including}
-        return schema.SharedFiles([peer.address for peer in peers], files, peers, sorted(directories))
+        return schema.SharedFiles(files, peers, sorted(directories))
 
 
 def _shared_files(new: dict[str, str], store: RollbackStore) -> list[schema.SharedFile]:

@@ -1,6 +1,6 @@
 """Leads the nodes through a verified reload, as a two-phase commit. Without ``--all-nodes``, this node is the only one.
 
-    1. poll all nodes                      an absent, older or busy node ends the command before any change
+    1. poll all nodes                      an absent or busy node ends the command before any change
     2. plan on all nodes                   the planned configurations must agree
     3. await the operator's answer         only without ``--yes``, if the change removes something that has clients
     4. apply and verify, node by node      the backups first; a verified node continues to watch
@@ -105,9 +105,6 @@ class Coordinator:
         if self._all_nodes:
             if not snapshot.cluster_commands:
                 raise ControlError("a command for all nodes needs directors and directors_key in global_defs")
-            for director in snapshot.balancer.directors[1:]:
-                if director.differs_in is None:
-                    raise ControlError(f"{director.name} runs an older release: upgrade it, or reload each node separately")
             self._by = truncate(f"{self._by} on {snapshot.router_id}", MAX_TEXT)
             poll = self._command(ReloadAction.POLL)
             for peer in await self._daemon.find(VrrpComponent).send_to_peers(poll, time.monotonic()):
@@ -119,11 +116,9 @@ class Coordinator:
                 raise ControlError(f"{node.name}: {node.error.removesuffix(MAY_HAVE_ARRIVED)}; {self._without_peer()}")
             if node.progress.reason:
                 raise ControlError(f"{node.name}: {node.progress.reason}")
-            if self._is_rollback and not node.progress.supports_options:
-                raise ControlError(f"{node.name} runs an older release: run relevo reload --rollback on each node")
         equal = {peer.name for peer in snapshot.balancer.directors[1:] if FROM_TEXT.isdisjoint(peer.differs_in or ())}
         peers = self._nodes[1:]
-        return [SharedPeer(node.address, node.name, node.progress.supports_options, node.name in equal) for node in peers]
+        return [SharedPeer(node.address, node.name, node.name in equal) for node in peers]
 
     def _without_peer(self) -> str:
         if self._is_rollback:

@@ -80,7 +80,7 @@ class Participant:
         if self._daemon.starting or self._daemon.stopping:
             return NodeProgress(reason="the daemon is starting or stopping")
         if command.action is not ReloadAction.PLAN:
-            return NodeProgress(supports_options=True)
+            return NodeProgress()
         kind = _Rollback if command.rollback else _Change
         self._change = kind(self._daemon, command, all_nodes=all_nodes)
         return self._change.execute(command)
@@ -185,7 +185,7 @@ class _Change:
         self._publish(plan, new, {}, snapshot)
         if accepted := await require_passed_trials(daemon, new, plan, snapshot, force=self._command.force):
             self._accepted_failures = f"--force has accepted that {accepted}"
-        self._changes_access = any(each.reason.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences or ())
+        self._changes_access = any(each.reason.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences)
 
     def _publish(self, plan: ReloadPlan, new: Configuration, lists: Mapping[str, str], snapshot: Snapshot) -> None:
         """Put the plan into the responses to the coordinator. ``lists`` are the copies that would replace the prefix lists."""

@@ -295,7 +295,7 @@ class PeerIo:
                 self._feed(effect)
             elif self._heartbeats is not None:
                 machine, sock = self._heartbeats
-                # Older releases refuse all heartbeats and would log each probe, so only peers that have sent some are probed.
+                # A peer without heartbeats would log each probe, so only peers that have sent some are probed.
                 if not machine.needs_port_probe(effect.address):
                     sock.send(effect.address, effect.payload)
                 elif sock.send_or_probe(effect.address, effect.payload):

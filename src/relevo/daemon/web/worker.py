@@ -6,6 +6,7 @@ It runs at a low priority and has no channel to other workers, so neither load n
 from __future__ import annotations
 
 import asyncio
+import codecs
 import gc
 import logging
 import os
@@ -27,7 +28,6 @@ from relevo.daemon.web.ipc_messages import ApiCall, ApiResponse, CertificateInUs
 from relevo.errors import HostError, NoResponse
 from relevo.fsm.reporting import Incident, internal_error, process_limits_report, raise_or_clear
 from relevo.host import libc
-from relevo.host.files.decode_bom_and_newlines import starts_with_bom
 from relevo.host.files.health_check_files import MAX_FILE, first_certificate
 from relevo.host.files.secret_files import read_password
 from relevo.host.files.watched_files import read_head
@@ -184,7 +184,7 @@ def _diagnose_certificate(certificate: str, key: str) -> str:
     """Return why OpenSSL cannot use these files, which its own errors do not explain."""
     for file in filter(None, (certificate, key)):
         content = read_head(file, MAX_FILE) or b""
-        if starts_with_bom(content):
+        if content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             return f"{file} has a byte-order mark: save it without one"
         if re.search(rb"^(-----BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED)", content, re.MULTILINE):
             return f"the key in {file} is protected by a passphrase: save it without one"

@@ -6,8 +6,8 @@ import os
 from typing import Final
 
 from relevo.errors import ConfigurationError
-from relevo.host.files.decode_bom_and_newlines import DecodedFile, InvalidText, decode_text_file
 from relevo.host.files.open_regular_file import NotRegularFile, open_regular
+from relevo.host.files.text_file import DecodedFile, InvalidText, decode_text_file
 from relevo.non_utf8 import BOM
 
 DEFAULT_CONFIGURATION: Final = "/etc/keepalived/keepalived.conf"
@@ -31,7 +31,7 @@ def read_configuration(path: str) -> str:
 
 
 def read_decoded_configuration(path: str) -> DecodedFile:
-    """Like ``read_configuration``, but also return the encoding. Opening never blocks: a FIFO would hang a reload."""
+    """Like ``read_configuration``, but also return how the file was saved. Opening never blocks: a FIFO would hang a reload."""
     if is_pseudo_file(path):
         raise ConfigurationError(
             f"cannot use {path} as a configuration file: files in /proc, /sys and /dev (except /dev/shm) are not allowed"

@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.files.decode_bom_and_newlines import as_utf_8
 from relevo.host.files.open_regular_file import NotRegularFile, open_regular
 from relevo.host.files.secret_files import Key, read_check_secret, read_keys
+from relevo.host.files.text_file import InvalidText, without_bom
 from relevo.model import Configuration
 from relevo.model.checks import TlsCheck
 from relevo.model.secret import WithSecrets
@@ -108,7 +108,11 @@ def _read(path: str, problems: list[str]) -> bytes:
         return b""
     if not content:
         problems.append(f"{path} is empty")
-    return as_utf_8(content)
+    try:
+        return without_bom(content)
+    except InvalidText as error:
+        problems.append(f"cannot read {path}: {error}")
+        return b""
 
 
 # -- all files of the health checks ------------------------------------------------------------------------------------

@@ -9,8 +9,8 @@ The two steps may run in different processes. Invalid lines are counted and skip
 
 from __future__ import annotations
 
+import codecs
 import contextlib
-import io
 import os
 import re
 import socket
@@ -21,9 +21,8 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from relevo.host.files.decode_bom_and_newlines import InvalidText, decode_text_file, starts_with_bom
 from relevo.host.files.open_regular_file import open_regular
-from relevo.non_utf8 import encode_lossless
+from relevo.host.files.text_file import InvalidText, require_utf_8
 
 # -- files -------------------------------------------------------------------------------------------------------------
 
@@ -63,9 +62,9 @@ def read_chunks(path: str) -> Iterator[bytes]:
     with open_regular(path) as file:
         if os.fstat(file.fileno()).st_size > MAX_FILE:
             raise OSError(f"the file is larger than {MAX_FILE >> 20} MB")
-        plain = _in_utf_8(file)
-        while chunk := plain.read(CHUNK_BYTES):
-            yield chunk + _rest_of_line(plain)
+        _skip_bom(file)
+        while chunk := file.read(CHUNK_BYTES):
+            yield chunk + _rest_of_line(file)
 
 
 def checksum(path: str) -> int:
@@ -76,14 +75,11 @@ def checksum(path: str) -> int:
     return sum(sum(map(zlib.crc32, _COMMENT.sub(b"", chunk).split())) for chunk in read_chunks(path))
 
 
-def _in_utf_8(file: BinaryIO) -> BinaryIO:
-    """Return the file itself, or a converted copy in memory if it has a byte-order mark or is in UTF-16."""
-    beginning = file.read(4)
-    file.seek(0)
-    if not starts_with_bom(beginning) and b"\0" not in beginning:
-        return file
+def _skip_bom(file: BinaryIO) -> None:
+    beginning = file.read(16)
+    file.seek(len(codecs.BOM_UTF8) if beginning.startswith(codecs.BOM_UTF8) else 0)
     try:
-        return io.BytesIO(encode_lossless(decode_text_file(file.read(MAX_FILE)).text))
+        require_utf_8(beginning)
     except InvalidText as error:
         raise OSError(str(error)) from None
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.decode_bom_and_newlines import InvalidText, as_utf_8, plain_text
 from relevo.host.files.open_regular_file import NotRegularFile, open_regular
+from relevo.host.files.text_file import InvalidText, plain_text, without_bom
 from relevo.model.secret import WithSecrets
 
 # -- reading a file ----------------------------------------------------------------------------------------------------
@@ -23,7 +23,7 @@ _LINE_ENDS: Final = b"\r\n"
 
 def read_key(path: str) -> bytes:
     """Return the key in a file, without trailing newlines. Raises ``HostError`` if it is invalid or readable by other users."""
-    key = as_utf_8(_read(path, "the key", MAX_KEY)).rstrip(_LINE_ENDS)
+    key = _read(path, "the key", MAX_KEY).rstrip(_LINE_ENDS)
     if not MIN_KEY <= len(key) <= MAX_KEY:
         raise HostError(f"{path}: the key must be {MIN_KEY} to {MAX_KEY} bytes long", hint=f"openssl rand -base64 32 > {path}")
     return key
@@ -53,7 +53,7 @@ def read_check_secret(path: str) -> bytes:
 
 def read_token(path: str) -> str:
     """Return the token in a file; ``HostError`` if it is invalid. The file may be world-readable, as in Kubernetes pods."""
-    token = as_utf_8(_read(path, "the token", MAX_PASSWORD, private=False)).strip()
+    token = _read(path, "the token", MAX_PASSWORD, private=False).strip()
     if not token.isascii() or not token.decode("ascii").isprintable() or b" " in token or not 0 < len(token) <= MAX_PASSWORD:
         raise HostError(f"{path}: the token must be a single word of printable ASCII")
     return token.decode("ascii")
@@ -73,12 +73,14 @@ def stray_whitespace(secret: bytes) -> str:
 
 
 def _read(path: str, description: str, limit: int, *, private: bool = True) -> bytes:
-    """Read at most ``limit`` + 1 bytes. If ``private``, the file must be accessible only to its owner."""
+    """Read enough to show whether ``limit`` is exceeded. If ``private``, only its owner may have access to the file."""
     try:
         with open_regular(path) as file:
             if private and os.fstat(file.fileno()).st_mode & (stat.S_IRWXG | stat.S_IRWXO):
                 raise HostError(f"{path}: {description} is accessible to other users", hint=f"chmod 600 {path}")
-            return file.read(limit + 1)
+            return without_bom(file.read(3 * limit))
+    except InvalidText as error:
+        raise HostError(f"{path}: cannot read {description}: {error}") from None
     except NotRegularFile:
         raise HostError(f"{path} is not a regular file") from None
     except OSError as error:

@@ -7,8 +7,8 @@ import stat
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.decode_bom_and_newlines import as_utf_8
 from relevo.host.files.path_security import open_file
+from relevo.host.files.text_file import without_bom
 from relevo.host.files.watched_files import read_head
 from relevo.model import TrackFile
 from relevo.strtol import strtol
@@ -19,8 +19,11 @@ FILE_MODE: Final = 0o600
 
 
 def read_number(path: str) -> int:
-    """Return the number at the beginning of a file, as strtol(3) with base 0 reads it; 0 if there is none."""
-    number = strtol(as_utf_8(read_head(path, READ_LENGTH) or b"").decode("latin-1"))  # any byte may follow the number
+    """Return the number at the beginning of a file, as strtol(3) with base 0 reads it; 0 if there is none.
+
+    Raise ``InvalidText`` for a file in UTF-16.
+    """
+    number = strtol(without_bom(read_head(path, READ_LENGTH) or b"").decode("latin-1"))  # any byte may follow the number
     return number[0] if number is not None else 0
 
 

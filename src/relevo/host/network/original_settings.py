@@ -64,9 +64,9 @@ class OriginalSettings:
         self.set(_WRITTEN + name, new)
 
     def has_written(self, name: str, value: str) -> bool:
-        """Whether a changed setting with this value is still Relevo's. The records of 0.3.0 lack the written values."""
-        written = self.get(_WRITTEN + name)
-        return written is None or value.split() in map(str.split, written.splitlines())
+        """Whether a changed setting with this value is still Relevo's."""
+        written = self.get(_WRITTEN + name) or ""
+        return value.split() in map(str.split, written.splitlines())
 
     def forget(self, name: str) -> None:
         """Delete the entries of a setting, after it has been restored."""

@@ -25,7 +25,6 @@ from relevo.model.cluster_commands import (
     PeerOutcome,
     SetOverride,
     ShareConnections,
-    SharingRefusal,
 )
 from relevo.model.problem_kinds import IncidentKind
 from relevo.node.vrrp.peer_table import Peer, PeerTable
@@ -139,10 +138,6 @@ class CommandExchange:
             peer = self._table.rows.get(address) or Peer()
             if peer.down or is_overdue:
                 pending.outcomes[address] = Outcome(self._unanswered_reason(address, peer, was_sent=address in pending.sent_to))
-            elif peer.hello and isinstance(request.operation, ShareConnections) and not peer.hello.decodes_connections:
-                pending.outcomes[address] = Outcome(SharingRefusal.OLDER_RELEASE)
-            elif peer.hello and not peer.hello.session:
-                pending.outcomes[address] = Outcome("the node runs an older release, which accepts no cluster commands")
             elif peer.hello:
                 self._sequence += 1
                 pending.sent_to.add(address)

@@ -143,13 +143,13 @@ def idle_reason(real: ServerSnapshot, now: float) -> Reason | str:
     if real.unused:
         return real.unused
     failed = min((check for check in real.checks if not check.up), key=lambda check: check.other_role, default=None)
-    if failed is None:  # an older daemon reports no reason
+    if failed is None:
         return describe_override(real, now) or "weight 0"
     return Reason(ReasonKind.OF, (failed.kind, failed.structured_reason or failed.last_result or "-"))
 
 
 def describe_override(real: ServerSnapshot, now: float) -> Reason | str:
-    """Return a phrase such as ``drained by anna, 12 min ago: disk swap``. Older releases stored only the mode."""
+    """Return a phrase such as ``drained by anna, 12 min ago: disk swap``. An old state file has only the mode."""
     if real.overridden_at is None:
         return real.override
     values = (real.overridden_by, format_duration(now - real.overridden_at))

@@ -1,6 +1,6 @@
 """Transfers the connections and persistence templates of a deleted service to the services that now have its ports.
 
-This happens when a reload resizes a port range, and when a range replaces the per-port services of an earlier release. A
+This happens when a reload resizes a port range, and when a range replaces the services of ``separate_ports``. A
 connection refers to a server slot, and cannot be changed safely while the programs read it. The old slots therefore stay in use:
 the successor's server *inherits* them, keeps them in its own state, and frees each when its last connection has ended.
 """

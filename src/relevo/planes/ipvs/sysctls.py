@@ -15,7 +15,6 @@ exception is ``enforce``.
 
 from __future__ import annotations
 
-import contextlib
 import enum
 import threading
 from collections.abc import Callable, Sequence
@@ -75,8 +74,6 @@ _KERNEL_DEFAULTS: Final = {
 }
 _NODEST_PURPOSES: Final = frozenset((Purpose.DRAINED_PORT_REUSE, Purpose.KEEP_ENTRIES, Purpose.DELETE_ENTRIES))
 _BY_EXTENSION: Final = {Purpose.PORT_REUSE: Extension.PORT_REUSE, Purpose.PERSISTENT_DRAIN: Extension.PERSISTENT_DRAIN}
-_OLD_CONFIGURED, _OLD_OVERRIDE = "lvs_sysctls", f"overridden {EXPIRE_NODEST_CONN.name}"
-"""Entries in the record of 0.3.0: the names of the configured sysctls, and the value before a temporary one."""
 
 
 class IpvsSysctls(OptionalPart):
@@ -94,7 +91,6 @@ class IpvsSysctls(OptionalPart):
         self._purposes: set[Purpose] = set()
         self._winners: dict[str, str] = {}  # as last written
         self._errors: dict[str, str] = {}  # why the kernel has rejected a winner
-        self._has_read_old_record = False
 
     # -- requests ----------------------------------------------------------------------------------------------
 
@@ -192,7 +188,6 @@ class IpvsSysctls(OptionalPart):
     # -- the kernel --------------------------------------------------------------------------------------------
 
     def _update(self) -> None:
-        self._convert_old_record()
         previous, self._winners = self._winners, self._select_winners()
         for name in previous.keys() - self._winners.keys():
             self._errors.pop(name, None)
@@ -239,24 +234,6 @@ class IpvsSysctls(OptionalPart):
         for path in map(Path, self._originals.names(f"{self._directory}/")):
             if path.parent == self._directory and path.name not in self._winners:
                 self._file(path.name).restore()
-
-    def _convert_old_record(self) -> None:
-        """The record of 0.3.0 lacks the written values, but that release set an unconfigured sysctl only for a purpose."""
-        if self._has_read_old_record:
-            return
-        self._has_read_old_record = True
-        if (permanent := self._originals.get(_OLD_OVERRIDE)) is not None:
-            with contextlib.suppress(OSError):
-                self._file(EXPIRE_NODEST_CONN.name).path.write_text(f"{permanent}\n")
-            self._originals.set(_OLD_OVERRIDE, None)
-        if (configured := self._originals.get(_OLD_CONFIGURED)) is None:
-            return
-        for name in _KERNEL_DEFAULTS.keys() - configured.split():
-            written = [values[name].split() for values in _OPTIONAL.values() if name in values]
-            with contextlib.suppress(OSError):
-                if self._file(name).read().split() not in written:
-                    self._file(name).keep()
-        self._originals.set(_OLD_CONFIGURED, None)
 
     def _file(self, name: str) -> SysctlFile:
         return SysctlFile(self._directory / name, self._originals)

@@ -166,11 +166,9 @@ class Actions:
         """Whether the user has confirmed, and the confirmed impact is still current."""
         if form.get("sure") != ["yes"]:
             return False
-        if "known" not in form:  # sent by a page of an older release, or empty
-            return True
         plan = await self._plan(change)
         impact = impact_of(change, await self._cache.snapshot()) if plan is None else impact_of_plan(plan)
-        return form["known"] == [impact.fingerprint]
+        return _field(form, "known") == impact.fingerprint
 
     async def _send_once(self, key: str, request: schema.Request) -> bytes:
         """Send a request, unless one with this idempotency key was sent: then wait for the result of that one."""
@@ -225,7 +223,7 @@ def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
     lines: dict[Impact, list[str]] = {impact: [] for impact in Impact}
     lines[Impact.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks] + plan.rejections + plan.outages
     lines[Impact.NOT_KNOWN] += plan.problems
-    for consequence in plan.consequences or ():
+    for consequence in plan.consequences:
         subjects = format_subjects(consequence, partial(translate, language=language))
         lines[consequence.impact].append(f"{subjects}: {translate_message(consequence.reason, language)}")
     impact = [(HEADINGS[kind], lines[kind], "" if kind is Impact.HARMLESS else "notable") for kind in Impact]

@@ -57,7 +57,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, tag="command"):
     """Seconds from the arrival of that hello until the command was given; negative if the command is older."""
     operation: PeerOperation
     follows: CommandId | None = None
-    """The last ``SetOverride`` of any node that the sender knew when this command was given. Older releases ignore the field."""
+    """The last ``SetOverride`` of any node that the sender knew when this command was given."""
 
 
 class CommandResponse(msgspec.Struct, frozen=True, array_like=True, tag="response"):

@@ -61,7 +61,7 @@ class InstanceStatus(msgspec.Struct, frozen=True, array_like=True):
     counterpart: str = ""
     """The ``source`` of the node at the other end of that path."""
     has_given_up: bool = False
-    """It is in FAULT state, or its local service has failed. Always false from 0.3.0 and earlier."""
+    """It is in FAULT state, or its local service has failed."""
     # 0.4.0 does not send the remaining fields.
     can_serve: bool | None = None
     """It would serve all clients as master, and no planned failover keeps the VIPs away from it."""

@@ -58,7 +58,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     connections: int = 0
     """The number of connections that its services have received since they were created."""
     level: str = ""
-    """The level of its worst problem, as in ``relevo status``; empty from a release that does not send it."""
+    """The level of its worst problem, as in ``relevo status``; empty until it is known."""
     problems: int = 0
     worst: str = ""
     """The worst problem as text."""
@@ -73,17 +73,17 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     heartbeats: bool = False
     """Whether the node sends heartbeats (``heartbeat``)."""
     session: int = 0
-    """A random number that identifies the VRRP process; 0 from a release without cluster commands (``cluster_command``)."""
+    """A random number that identifies the VRRP process (``cluster_command``)."""
     rate: float | None = None
-    """New connections per second; ``None`` if unknown, or from a release that does not send it."""
+    """New connections per second; ``None`` if unknown."""
     writers: tuple[WriterClaim, ...] = ()
     """The writers of its ``single_writer`` services."""
     sections: tuple[int, ...] = ()
-    """A 32-bit digest of each section that the nodes compare; empty from 0.2.0 and earlier."""
+    """A 32-bit digest of each section that the nodes compare."""
     readiness: Readiness | None = None
-    """``None`` if it is not known yet, or from 0.2.0 and earlier."""
-    decodes_connections: bool = False
-    """Whether the node knows ``ShareConnections``. 0.3.0 would log each such command as malformed."""
+    """``None`` if it is not known yet."""
+    decodes_connections: bool = True
+    """Without it, 0.4.0 sends no ``ShareConnections``."""
 
 
 def truncate(text: str, length: int) -> str:

@@ -41,6 +41,7 @@ MAX_SEEN: Final = 32
 MAX_MISSING: Final = 64
 """Maximum numbers in a ``RetransmitRequest``: the replies come in a burst, and a socket buffer may hold barely a hundred."""
 _MASTER, _SYNC_RUNNING, _RESENDS, _BEHIND, _BUSY = _FLAGS = 1, 2, 4, 8, 16
+"""``_RESENDS`` is always set. Without it, 0.4.0 requests no retransmission."""
 
 
 class MessageDropReason(enum.StrEnum):
@@ -61,9 +62,8 @@ class Hello(msgspec.Struct, frozen=True):
     sent: int  # how many ``Entries`` the sender has sent
     seen: tuple[tuple[bytes, int], ...] = ()  # for each session, the number up to which the sender has all ``Entries``
     sync_running: bool = False  # the sender is answering a ``ResyncRequest``
-    resends: bool = False  # the sender responds to ``RetransmitRequest``; older releases do not, and ignore this flag
-    behind: bool = False  # the sender has connections that it could not send in time; older releases ignore this flag
-    busy: bool = False  # messages are queueing up in the sender's receive buffer; older releases ignore this flag
+    behind: bool = False  # the sender has connections that it could not send in time
+    busy: bool = False  # messages are queueing up in the sender's receive buffer
 
 
 class Entries(msgspec.Struct, frozen=True):
@@ -140,8 +140,8 @@ def _tag(data: bytes, key: bytes) -> bytes:
 
 def _encode_body(body: Body) -> bytes:
     match body:
-        case Hello(master=master, sent=sent, seen=seen, sync_running=sync_running, resends=resends, behind=behind, busy=busy):
-            flags = _MASTER * master | _SYNC_RUNNING * sync_running | _RESENDS * resends | _BEHIND * behind | _BUSY * busy
+        case Hello(master=master, sent=sent, seen=seen, sync_running=sync_running, behind=behind, busy=busy):
+            flags = _MASTER * master | _SYNC_RUNNING * sync_running | _RESENDS | _BEHIND * behind | _BUSY * busy
             return _HELLO.pack(flags, len(seen), sent) + b"".join(_SEEN.pack(session, number) for session, number in seen)
         case Entries(number=number, ipvs_message=ipvs_message):
             return _NUMBER.pack(number) + ipvs_message
@@ -160,8 +160,8 @@ def _decode_body(kind: type[Body], data: bytes) -> Body | None:
         if len(data) != _HELLO.size + count * _SEEN.size or count > MAX_SEEN:
             return None
         seen = tuple(_SEEN.iter_unpack(data[_HELLO.size :]))
-        master, sync_running, resends, behind, busy = (bool(flags & flag) for flag in _FLAGS)
-        return Hello(master, sent, seen, sync_running, resends, behind, busy)
+        master, sync_running, _, behind, busy = (bool(flags & flag) for flag in _FLAGS)
+        return Hello(master, sent, seen, sync_running, behind, busy)
     if kind is Entries and len(data) >= _NUMBER.size:
         return Entries(_NUMBER.unpack_from(data)[0], data[_NUMBER.size :])
     if kind is ResyncRequest and len(data) == SESSION_BYTES:

@@ -1,6 +1,6 @@
 """Notices about the transfer of a whole connection table, between nodes that use the kernel's sync protocol.
 
-A notice is a message of ``ipvs_sync`` with no entries, so kernels and earlier releases ignore the bytes after its header:
+A notice is a message of ``ipvs_sync`` with no entries, so kernels ignore the bytes after its header:
 
     |    0     | sync id  |      size (16)      |
     |    0     |    1     |          0          |

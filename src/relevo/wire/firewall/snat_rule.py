@@ -26,7 +26,7 @@ _COMMENT: Final = re.compile(r"(\d+) \[(\S*)\]:(\d+)-(\d+) mark (\d+) to \[(\S*)
 class SnatRule(NamedTuple):
     """It matches a protocol, and either a VIP and its ports or a firewall mark. It never matches a packet to a local server.
 
-    Neither nft nor iptables could load a saved rule that has source ports but no protocol. Only rules of 0.3.0 lack one.
+    Neither nft nor iptables could load a saved rule that has source ports but no protocol.
     """
 
     protocol: int = 0

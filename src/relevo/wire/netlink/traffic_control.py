@@ -54,7 +54,6 @@ _HANDLE: Final = 1
 
 _TCA_KIND, _TCA_OPTIONS = 1, 2
 _TCA_BPF_CLASSID, _TCA_BPF_FD, _TCA_BPF_NAME, _TCA_BPF_FLAGS, _TCA_BPF_ID = 3, 6, 7, 8, 11
-_TCA_BPF_OPS = 5
 _TCA_BPF_FLAGS_GEN, _SKIP_HARDWARE = 9, 1
 _DIRECT_ACTION: Final = 1
 """The program's return value is the action for the packet, not a class id."""
@@ -64,12 +63,11 @@ _HEAD = struct.Struct("=BxxxiIII")
 
 
 class Filter(NamedTuple):
-    """A filter as the kernel lists it. ``name`` is that of an eBPF program, and ``is_classic`` marks a classic BPF program."""
+    """A filter as the kernel lists it. ``name`` is that of an eBPF program."""
 
     priority: int
     handle: int
     name: str = ""
-    is_classic: bool = False
 
 
 def add_clsact(sequence: int, index: int) -> bytes:
@@ -142,7 +140,7 @@ def read_filter(reply: Message) -> Filter:
     if read_text(values.get(_TCA_KIND)) != "bpf" or _TCA_OPTIONS not in values:
         return Filter(priority_of(reply), handle)
     options = attributes(values[_TCA_OPTIONS])
-    return Filter(priority_of(reply), handle, read_text(options.get(_TCA_BPF_NAME)), is_classic=_TCA_BPF_OPS in options)
+    return Filter(priority_of(reply), handle, read_text(options.get(_TCA_BPF_NAME)))
 
 
 def _head(index: int, priority: int, handle: int, hook: int = INGRESS) -> bytes:

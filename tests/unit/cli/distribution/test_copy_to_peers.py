@@ -1,8 +1,9 @@
-"""``--copy`` with real shells. Each peer is a directory, in which a substitute for ``ssh`` starts the shell."""
+"""``--copy`` with real peer processes. Each peer is a directory, in which a substitute for ``ssh`` starts the shell."""
 
 import os
 import shutil
 import struct
+import sys
 import tempfile
 from pathlib import Path
 
@@ -36,9 +37,7 @@ def nodes(tmp_path, monkeypatch):
     os.umask(umask)
 
 
-def distribution(
-    new="new", running="old", *, name=NAME, peers=("peer",), is_equal=False, is_staged=True, history=("oldest",), **fields
-):
+def distribution(new="new", running="old", *, name=NAME, peers=("peer",), is_equal=False, history=("oldest",), **fields):
     """This node has had the texts "older" and, long ago, "oldest"."""
     if new:
         Path(name).write_text(new)
@@ -46,8 +45,8 @@ def distribution(
         Path(name).unlink(missing_ok=True)
     new, running, main = (text and text_digest(text) for text in (new, running, "main"))
     file = SharedFile(name, new, running, [text_digest("older")], history=list(map(text_digest, history)), **fields)
-    shared_peers = [SharedPeer(peer, peer, is_staged, is_equal) for peer in peers]
-    shared = SharedFiles(list(peers), [SharedFile(MAIN, main, main, is_main=True), file], shared_peers, ["etc"])
+    shared_peers = [SharedPeer(peer, peer, is_equal) for peer in peers]
+    shared = SharedFiles([SharedFile(MAIN, main, main, is_main=True), file], shared_peers, ["etc"])
     return Distribution(shared, Operator(has_terminal=False))
 
 
@@ -128,7 +127,7 @@ def test_include_that_was_renamed_and_loaded_on_this_node_is_renamed_on_the_peer
     Path(NAME).write_text("text")
     main, text = text_digest("main"), text_digest("text")
     files = [SharedFile(MAIN, main, main, is_main=True), SharedFile(NAME, text, text), SharedFile("etc/old.inc", "", "", [text])]
-    shared = SharedFiles(["peer"], files, [SharedPeer("peer", "peer", True, True)], ["etc"])
+    shared = SharedFiles(files, [SharedPeer("peer", "peer", True)], ["etc"])
     with Distribution(shared, Operator(has_terminal=False)) as copying:
         copying.prepare(lambda _: False, force=False)
         copying.install()
@@ -156,15 +155,14 @@ def test_only_a_reader_of_the_stage_sees_the_change_and_an_abort_leaves_no_trace
     assert tree() == before
 
 
-@pytest.mark.parametrize("is_staged", [True, False], ids=["current", "0.3.0"])
 @pytest.mark.parametrize(("theirs", "new"), [("old", "new"), (None, "new"), ("old", "")])
-def test_installed_files_can_be_restored(theirs, new, is_staged):
+def test_installed_files_can_be_restored(theirs, new):
     if theirs:
         (PEER / NAME).write_text(theirs)
     before = tree()
-    with distribution(new, theirs or "", is_staged=is_staged) as copying:
+    with distribution(new, theirs or "") as copying:
         copying.prepare(lambda _: False, force=False)
-        assert text_on_peer() == (theirs if is_staged else new or None)
+        assert text_on_peer() == theirs
         copying.install()
         assert text_on_peer() == (new or None)
         assert copying.restore()
@@ -203,11 +201,28 @@ def test_peer_without_the_main_file_is_refused_and_its_other_files_are_named():
         copy()
 
 
-def permit_nobody(path, mode):
+def test_peer_of_another_release_is_refused_before_any_change(tmp_path, monkeypatch):
+    Path("relevo").write_text("#!/bin/sh\necho 'Error: No such option: --serve-copy' >&2; exit 2\n")
+    Path("relevo").chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
+    before = tree()
+    with pytest.raises(ControlError, match="cannot run relevo there: Error: No such option") as refusal:
+        copy()
+    assert (tree(), "same release" in refusal.value.hint) == (before, True)
+
+
+def test_copy_does_not_inherit_readers_from_the_directory_of_the_peer():
+    Path(NAME).touch(0o640)
+    permit_nobody(PEER / "etc", 7, "system.posix_acl_default")
+    copy("new", "")
+    assert permissions(PEER / NAME) == permissions(Path(NAME))
+
+
+def permit_nobody(path, mode, attribute=ACL):
     """Set an access control list in which the owning group has no access, although the mode suggests it."""
     entries = [(0x1, mode, 2**32 - 1), (0x2, 4, 65534), (0x4, 0, 2**32 - 1), (0x10, 4, 2**32 - 1), (0x20, 0, 2**32 - 1)]
     try:
-        os.setxattr(path, ACL, struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries))
+        os.setxattr(path, attribute, struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries))
     except OSError as error:
         pytest.skip(f"cannot set an access control list: {error.strerror}")
 

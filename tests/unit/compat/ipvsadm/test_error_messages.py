@@ -44,7 +44,7 @@ def test_error_kind_selects_the_ipvsadm_message(monkeypatch: pytest.MonkeyPatch,
     assert printed(monkeypatch, line, TableAnswer(["in words that may change"], kinds=[kind])) == text
 
 
-@pytest.mark.parametrize("kinds", [[], ["a kind of a later release"]], ids=["older", "newer"])
-def test_missing_or_unknown_error_kind_is_an_invalid_operation(monkeypatch: pytest.MonkeyPatch, kinds: list[str]) -> None:
+def test_unknown_error_kind_is_an_invalid_operation(monkeypatch: pytest.MonkeyPatch) -> None:
+    kinds = ["a kind of a later release"]
     answer = TableAnswer([str(Refusal(Kind.SERVICE_EXISTS))], kinds=kinds)
     assert printed(monkeypatch, f"-A {SERVICE}", answer) == INVALID

@@ -23,8 +23,6 @@ ENCODINGS = {
     "with BOM": codecs.BOM_UTF8 + SAVED.encode(),
     "Windows": SAVED.replace("\n", "\r\n").encode(),
     "old Mac": SAVED.replace("\n", "\r").encode(),
-    "UTF-16": codecs.BOM_UTF16_LE + SAVED.encode("utf-16-le"),
-    "UTF-16 without BOM": SAVED.encode("utf-16-be"),
 }
 
 
@@ -53,7 +51,7 @@ def restore(data: bytes) -> tuple[int, RecordingTable, str]:
 
 
 @pytest.mark.parametrize("data", ENCODINGS.values(), ids=ENCODINGS)
-def test_restore_accepts_any_encoding_and_line_ending(data: bytes) -> None:
+def test_restore_accepts_a_byte_order_mark_and_any_line_ending(data: bytes) -> None:
     status, table, errors = restore(data)
     assert (status, errors) == (0, "")
     assert table.changes_made == [(Command.NEW_SERVICE, "192.0.2.1:80 rr"), (Command.NEW_DEST, "10.0.0.1:80")]
@@ -62,7 +60,7 @@ def test_restore_accepts_any_encoding_and_line_ending(data: bytes) -> None:
 def test_undecodable_input_is_rejected_with_the_cause() -> None:
     status, table, errors = restore(codecs.BOM_UTF16_LE + b"-")
     assert (status, table.changes_made) == (REFUSED, [])
-    assert errors == "cannot read the saved table: invalid UTF-16 at byte 3: save the file as UTF-8\n"
+    assert errors == "cannot read the saved table: the file is not in UTF-8: save it as UTF-8\n"
 
 
 def test_changes_are_batched_until_another_command_or_a_syntax_error() -> None:

@@ -336,16 +336,13 @@ def test_duplicate_director_address_is_counted_once():
 
 
 @pytest.mark.parametrize(("policy", "yields"), [("serve", False), ("yield", True)])
-def test_without_proof_is_a_silent_synonym_of_no_quorum_policy(policy, yields):
-    nodes = "directors 192.0.2.11 192.0.2.12 192.0.2.13\n"
-    new, old = with_globals(f"{nodes}no_quorum_policy {policy}"), with_globals(f"{nodes}without_proof {policy}")
-    assert new.configuration.global_defs.directors.yields_without_proof is yields
-    assert old.configuration == new.configuration
-    assert messages(old) == messages(new) == []
+def test_no_quorum_policy_selects_whether_the_node_yields(policy, yields):
+    result = with_globals(f"directors 192.0.2.11 192.0.2.12 192.0.2.13\nno_quorum_policy {policy}")
+    assert result.configuration.global_defs.directors.yields_without_proof is yields
+    assert messages(result) == []
 
 
 @pytest.mark.parametrize("name", ["keepalived", "org.example.1", "org..example", ":1.5", "org.ex/ample", "org." + "x" * 252])
-def test_invalid_dbus_service_name_is_a_warning_that_allows_a_strict_start(name):
+def test_invalid_dbus_service_name_is_a_warning(name):
     result = with_globals(f"dbus_service_name {name}")
     assert messages(result) == [f"warning: '{name}' is not a valid D-Bus name: the bus rejects it"]
-    assert result.diagnostics.strict_failure() is None

@@ -122,10 +122,9 @@ def test_vrrp_process_gets_the_higher_priorities_of_its_own_and_the_bfd_settings
     assert model.global_defs.processes.vrrp == expected
 
 
-def test_invalid_include_check_types_are_errors_that_allow_a_strict_start():
+def test_invalid_include_check_types_are_errors():
     result = with_globals("include_check read match +readable")
     assert messages(result) == [
         "error: 'match' is ignored: only the first type may have no sign",
         "error: unknown include_check type '+readable': ignored",
     ]
-    assert result.diagnostics.strict_failure() is None

@@ -23,10 +23,10 @@ INSTANCE = "vrrp_instance V {; interface eth0; virtual_router_id 1; linkbeat_use
         ("global_defs {; min_auto_priority_delay 9; }", []),
     ],
 )
-def test_warning_fails_neither_the_keepalived_test_nor_a_strict_start(lines: str, warned: list[str]) -> None:
+def test_warning_fails_a_strict_start_but_not_the_keepalived_test(lines: str, warned: list[str]) -> None:
     compiled = compile_text(f"global_defs {{; }}; {lines}".replace("; ", "\n"), "file")
     assert [each.keyword for each in compiled.diagnostics if each.severity is Severity.WARNING] == warned
-    assert (validation_failures(compiled.diagnostics), blocking_error(compiled, strict=True)) == ([], "")
+    assert (validation_failures(compiled.diagnostics), bool(blocking_error(compiled, strict=True))) == ([], bool(warned))
 
 
 def test_invalid_value_fails_the_keepalived_test() -> None:

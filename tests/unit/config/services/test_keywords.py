@@ -590,16 +590,14 @@ def test_a_template_without_a_source_is_reported():
 
 
 @pytest.mark.parametrize(("argument", "threshold"), [("", 0), ("on", 0), ("off", None), ("above 500", 500)])
-def test_syn_proof_is_a_silent_synonym_of_syn_challenge(argument, threshold):
-    new, old = with_service(f"syn_challenge {argument}"), with_service(f"syn_proof {argument}")
-    assert new.configuration.virtual_servers[0].flood_protection.syn_proof == threshold
-    assert old.configuration == new.configuration
-    assert messages(old) == messages(new) == []
+def test_syn_challenge_has_a_threshold(argument, threshold):
+    result = with_service(f"syn_challenge {argument}")
+    assert result.configuration.virtual_servers[0].flood_protection.syn_proof == threshold
+    assert messages(result) == []
 
 
-@pytest.mark.parametrize("keyword", ["syn_challenge", "syn_proof"])
-def test_syn_challenge_is_ignored_for_udp(keyword):
-    result = with_service(f"protocol UDP\n{keyword} on")
+def test_syn_challenge_is_ignored_for_udp():
+    result = with_service("protocol UDP\nsyn_challenge on")
     assert result.configuration.virtual_servers[0].flood_protection.syn_proof is None
     assert messages(result) == ["warning: syn_challenge applies only to TCP: ignored"]
 

@@ -313,24 +313,3 @@ def test_url_is_masked_in_any_position(line):
 def test_known_secrets_are_masked_whole_where_they_overlap(text, line, message):
     secrets = KnownSecrets(["abc", "abcdef", "efgh", "^]-", "ab"])
     assert (secrets.masked(text), secrets.masked(text, "***")) == (line, message)
-
-
-def test_advisory_diagnostic_keeps_its_exit_status_but_does_not_fail_strict():
-    diagnostics = Diagnostics()
-    diagnostics.add(Severity.NOTE, HERE, "note")
-    with diagnostics.advisory():
-        diagnostics.add(Severity.WARNING, HERE, "advisory")
-    assert (exit_status(diagnostics), diagnostics.strict_failure()) == (5, None)
-    diagnostics.add(Severity.WARNING, HERE, "blocking")
-    assert diagnostics.strict_failure() == diagnostic(Severity.WARNING, message="blocking")
-
-
-def test_advisory_diagnostics_beyond_the_limit_neither_cause_nor_hide_a_strict_failure():
-    diagnostics = Diagnostics()
-    with diagnostics.advisory():
-        for _ in range(MAX_DIAGNOSTICS + 1):
-            diagnostics.add(Severity.WARNING, HERE, "advisory")
-    diagnostics.summarise_omitted()
-    assert diagnostics.strict_failure() is None
-    diagnostics.add(Severity.WARNING, HERE, "blocking")
-    assert diagnostics.strict_failure() == diagnostic(Severity.WARNING, message="blocking")

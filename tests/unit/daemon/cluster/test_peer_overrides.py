@@ -39,7 +39,7 @@ def set_on_all_nodes(node: Daemon, number: int, mode: ServerMode) -> None:
         ("drain", "ready", 0.0, []),
         ("drain", "maint", 600.0, [("drain", False)]),
         ("ready", "maint", 600.0, []),
-        ("maint", "maint", 600.0, [("maint", True)]),
+        ("maint", "maint", 600.0, [("maint", False)]),
     ],
 )
 def test_later_command_wins(tmp_path: Path, own: str, offered: str, age_s: float, expected: list[tuple[str, bool]]) -> None:

@@ -16,7 +16,7 @@ def test_only_the_entries_of_a_list_affect_its_digest(tmp_path: Path) -> None:
     file, text = tmp_path / "list", "192.0.2.1\n198.51.100.0/24\n"
     plain = digest(text.encode())
     assert digest(b"# fetched at noon\r\n\r\n198.51.100.0/24 ; reason\r\n  192.0.2.1") == plain
-    assert digest(text.encode("utf-16")) == plain
+    assert digest(text.encode("utf-8-sig")) == plain
     assert plain not in (digest(b"192.0.2.1\n"), digest(b"192.0.2.2\n198.51.100.0/24\n"), digest(text.encode(), "allow_file"))
 
 

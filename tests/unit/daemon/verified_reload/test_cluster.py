@@ -151,7 +151,6 @@ async def test_backups_are_verified_before_the_master_and_a_second_change_follow
     ("attribute", "value", "result", "is_rejected"),
     [
         ("is_cut_off", True, "Refused: c: unreachable", False),
-        ("differs_in", None, "Refused: c runs an older release", False),
         ("starting", True, "Refused: c: the daemon is starting", False),
         ("candidate", LoadResult(error="fatal"), "Refused: c: fatal", False),
         ("candidate", LoadResult(OTHER_NODES), "Refused: c: directors cannot change with --all-nodes", True),
@@ -188,7 +187,7 @@ async def test_node_that_is_cut_off_rolls_back_by_itself(action, result, expecte
 async def test_change_that_needs_another_procedure_is_not_copied():
     a, _, _ = cluster()
     a.candidate = LoadResult(OTHER_NODES)
-    assert await VerifiedReloads(a).prepare_copy() == schema.SharedFiles([], [])
+    assert await VerifiedReloads(a).prepare_copy() == schema.SharedFiles([])
 
 
 @on_virtual_clock
@@ -378,13 +377,6 @@ async def test_rollback_of_all_nodes_needs_equal_previous_configurations_and_has
     c.plan = ONE_CHANGE
     assert (await a.reload(kind=schema.ClusterRollback), changed(nodes)) == ("Applied: rolled back on a, b, c", "")
     assert [(each.has_run_checks, each.rollback_store.confirm.called) for each in nodes] == [(False, False)] * 3
-
-
-@on_virtual_clock
-async def test_rollback_is_not_sent_to_a_node_that_would_reload_its_file():
-    a, _, c = cluster()
-    c.participant.execute = lambda _: NodeProgress()
-    assert (await a.reload(kind=schema.ClusterRollback)).startswith("Refused: c runs an older release")
 
 
 @on_virtual_clock

@@ -121,7 +121,7 @@ def test_password_accessible_to_others_is_rejected(tmp_path: Path, mode: int) ->
         read_password(key_file(tmp_path, b"secret\r\n", mode))
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_long_password_is_rejected_instead_of_truncated(tmp_path: Path, encoding: str) -> None:
     assert read_password(key_file(tmp_path, b"a" * MAX_PASSWORD + b"\n")) == "a" * MAX_PASSWORD
     with pytest.raises(HostError, match=f"the password is longer than {MAX_PASSWORD} bytes"):
@@ -136,7 +136,6 @@ def test_password_with_invalid_utf_8_is_rejected(tmp_path: Path) -> None:
 ENCODINGS = {
     "with BOM": codecs.BOM_UTF8 + b"a secret of 24 letters+/\n",
     "Windows": b"a secret of 24 letters+/\r\n",
-    "UTF-16": codecs.BOM_UTF16_LE + "a secret of 24 letters+/\r\n".encode("utf-16-le"),
 }
 
 
@@ -160,7 +159,7 @@ def test_binary_key_is_returned_unchanged(tmp_path: Path, key: bytes) -> None:
 
 
 def test_track_file_value_is_independent_of_file_encoding(tmp_path: Path) -> None:
-    for data in (b"-5\r\n", codecs.BOM_UTF8 + b"-5", codecs.BOM_UTF16_LE + "-5\r\n".encode("utf-16-le")):
+    for data in (b"-5\r\n", codecs.BOM_UTF8 + b"-5"):
         (tmp_path / "number").write_bytes(data)
         assert read_number(str(tmp_path / "number")) == -5
 
@@ -195,3 +194,10 @@ def test_group_writable_run_directory_is_rejected(tmp_path: Path) -> None:
     tmp_path.chmod(0o770)
     with pytest.raises(HostError, match="only its owner can write to"):
         directory_of_daemon(str(tmp_path))
+
+
+@pytest.mark.parametrize("read", [read_key, read_password, read_token])
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "utf-32"])
+def test_secret_in_another_encoding_is_refused(tmp_path: Path, read, encoding: str) -> None:
+    with pytest.raises(HostError, match="not in UTF-8"):
+        read(key_file(tmp_path, "a-secret-of-24-letters+/\r\n".encode(encoding)))

@@ -75,7 +75,7 @@ def test_arbitrary_input_never_raises(pieces: list[bytes]) -> None:
     assert len(list(parse_prefixes(b"".join(pieces), tally))) == tally.prefixes
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_list_is_independent_of_file_encoding(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "list").write_bytes("192.0.2.7\r\n192.0.2.8\r\n".encode(encoding))
     (lines,) = read_chunks(str(tmp_path / "list"))
@@ -97,3 +97,10 @@ def test_chunks_end_at_line_boundaries(tmp_path: Path, monkeypatch: pytest.Monke
     lines = [b"192.0.2.0/24" + line_end] * 20
     (tmp_path / "list").write_bytes(b"".join(lines))
     assert [line for text in read_chunks(str(tmp_path / "list")) for line in text.splitlines(keepends=True)] == lines
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_list_in_utf_16_is_refused(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "list").write_text("192.0.2.1\n", encoding)
+    with pytest.raises(OSError, match="not in UTF-8"):
+        list(read_chunks(str(tmp_path / "list")))

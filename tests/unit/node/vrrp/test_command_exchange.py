@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from relevo.fsm.reporting import Incident
 from relevo.model import ServerMode
-from relevo.model.cluster_commands import CommandStamp, Outcome, SetOverride, ShareConnections, SharingRefusal
+from relevo.model.cluster_commands import CommandStamp, Outcome, SetOverride
 from relevo.model.server_activity import ServerActivity
 from relevo.node.vrrp.command_exchange import (
     MAX_REMEMBERED,
@@ -212,19 +212,6 @@ def test_flood_of_invalid_commands_is_counted_but_logged_once(pair):
     first, second = pair
     lines = [line for _ in range(100) for line in second.receive(first, bytes(32) + b"\xc1", 1)]
     assert (len(lines), second.exchange.rejected) == (1, {"unauthenticated": 100})
-
-
-def test_older_release_is_reported_and_receives_nothing(pair):
-    first, second = pair
-    second.hello = replace(second.hello, session=0)
-    second.send_hello(first, 2)
-    assert "older release" in error_of(first.give(second, 1, DRAIN, 2))
-
-
-def test_peer_that_cannot_decode_connections_receives_none(pair):
-    first, second = pair
-    assert not second.hello.decodes_connections
-    assert error_of(first.give(second, 1, ShareConnections("192.0.2.80", 0), 1)) == SharingRefusal.OLDER_RELEASE
 
 
 def test_peer_that_does_not_respond_is_reported(pair):

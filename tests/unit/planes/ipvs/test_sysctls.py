@@ -3,7 +3,6 @@
 import pytest
 
 from relevo.host.network import original_settings
-from relevo.host.network.original_settings import OriginalSettings
 from relevo.model import Sysctl
 from relevo.model.extensions import Extension
 from relevo.planes.ipvs.optional_part import Context
@@ -105,18 +104,6 @@ def test_next_daemon_restores_what_it_does_not_need(host):
     assert host.changed() == {"conn_reuse_mode": "2"}
     sysctls.restore()
     assert host.changed() == {}
-
-
-def test_values_of_the_previous_release_are_restored_unless_the_administrator_has_changed_them(host):
-    record = OriginalSettings()
-    for name in ("conn_reuse_mode", "expire_quiescent_template", "sync_threshold"):
-        record.set(str(host.directory / name), DEFAULTS[name])
-    record.set("lvs_sysctls", "expire_quiescent_template")
-    record.set("overridden expire_nodest_conn", "0")
-    host.set(conn_reuse_mode="0", expire_quiescent_template="1", sync_threshold="2 50", expire_nodest_conn="1")
-    host.start()
-    assert host.changed() == {"conn_reuse_mode": "0"}
-    assert not original_settings.has_changes(host.directory / "record")
 
 
 def test_drain_that_cannot_be_set_is_a_problem(host, monkeypatch):

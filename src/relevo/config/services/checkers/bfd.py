@@ -49,8 +49,7 @@ def _build(fields: Fields, _common: CommonSettings) -> BfdCheck | None:
         return None
     if not is_available(sessions[name], FOR_CHECKS):
         message = f"bfd_instance '{name}' has 'vrrp' without 'checker': the check is ignored, as in keepalived"
-        with fields.diagnostics.advisory():
-            fields.report(Severity.WARNING, NAME.key, message, "add 'checker' to the bfd_instance")
+        fields.report(Severity.WARNING, NAME.key, message, "add 'checker' to the bfd_instance")
         return None
     return fields.into(BfdCheck, session=name)
 

@@ -36,9 +36,8 @@ def _command(cursor: Cursor) -> Script:
         message = f"the command runs as '{command.user}' if that user exists; keepalived ignores the word"
         cursor.report(Severity.NOTE, message, "write a separate 'user' line, or quote the command with its arguments", word=2)
         return command  # the daemon looks up the user
-    with cursor.diagnostics.advisory():
-        message = f"the words after the command, from '{command.user}' on, are ignored, as in keepalived"
-        cursor.warn(message, "write the command with its arguments in quotes", word=2)
+    message = f"the words after the command, from '{command.user}' on, are ignored, as in keepalived"
+    cursor.warn(message, "write the command with its arguments in quotes", word=2)
     return Script(command.argv)
 
 

@@ -248,14 +248,6 @@ class WriterSelection:
         for claim in self._claims:
             if claim.server and claim.server == self._selected:
                 self._version = self._version.shared_with(claim.version)
-        if any(map(self._must_overrule, self._claims)):
-            self._commit()
-
-    def _must_overrule(self, claim: WriterClaim) -> bool:
-        """Release 0.2.0 selects outdated primaries, and raises its term without a client. It yields only to a higher term."""
-        if not claim.is_legacy or not self._is_outdated(self._servers.get(claim.server)):
-            return False
-        return self._state is WriterState.SERVING and claim.term >= self._version.term > 0
 
     def _withdraw_if_outdated(self) -> None:
         """Undo the selection if a peer with a better version knows that the server is outdated."""
@@ -286,9 +278,6 @@ class WriterSelection:
             return False
         if self._version == WriterVersion():  # this node has just started
             return True
-        is_outdated = self._is_outdated(self._servers.get(claim.server))
-        if is_outdated and claim.is_legacy and self._version.term:  # see ``_must_overrule``
-            return False
         if claim.version.term > self._version.term:
             return True
         # A backup waits for the master. Active nodes wait for each other, because all of them have clients.
@@ -299,7 +288,7 @@ class WriterSelection:
             return claim.precedence() > self.claim().precedence()
         if claim.version.precedence() >= self._version.precedence():
             return True
-        return must_wait and not is_outdated
+        return must_wait and not self._is_outdated(self._servers.get(claim.server))
 
     def _is_refuted(self, claim: WriterClaim) -> bool:
         """Whether a peer's writer is unusable for a reason other than this node's link."""

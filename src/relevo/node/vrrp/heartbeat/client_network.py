@@ -30,7 +30,6 @@ DURING_FAULT: Final = Schedule(interval_s=0.3, retry_s=0.02, tries=10, traffic=T
 """The probes begin when a peer is doubted, and have a result before it is lost."""
 MONITORING: Final = Schedule(interval_s=5.0, retry_s=0.5, tries=3)
 ANNOUNCEMENT_VALID_S: Final = 1.5
-"""Older releases announce nothing, but send an ARP request every second, which serves the same purpose."""
 LIST_DURING_FAULT_S, LIST_WHEN_MONITORING_S = 1.0, 30.0
 """Seconds between reads of the default route and the neighbour table."""
 MAX_NEIGHBOURS: Final = 4

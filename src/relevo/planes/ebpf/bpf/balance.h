@@ -307,8 +307,6 @@ INLINE bool is_unanswered(const struct settings *settings, const struct packet *
  */
 INLINE bool is_port_reuse(const struct connection *e, const struct server *s)
 {
-	if (is_legacy_local(e, s))
-		return e->state != STATE_ESTABLISHED; /* the server would not receive an untranslated SYN */
 	return is_closed(e) || (!s->weight && (!(e->flags & CONNECTION_ACTIVE) || (s->is_retained && e->state != STATE_ESTABLISHED)));
 }
 

@@ -30,14 +30,6 @@ INLINE void select_local_source(struct connection *c, const struct server *s)
 	}
 }
 
-/* Whether the entry is from release 0.2.0 or earlier, which gave a local server the packets with the VIP as their destination. */
-INLINE bool is_legacy_local(const struct connection *e, const struct server *s)
-{
-	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN)
-		return 0;
-	return s->is_local && e->flags & CONNECTION_NO_OUTPUT;
-}
-
 /* Whether this node translates the replies of the connection's server on their way to the client, and that server is local. */
 GLOBAL int has_local_replies(__u32 slot_id)
 {

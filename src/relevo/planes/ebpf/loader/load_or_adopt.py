@@ -8,8 +8,9 @@ An instance's directory in the BPF file system contains:
     links/              the links that attach them to interfaces (``attach.py``) and to netfilter (``netfilter.py``)
     staging/            larger maps and their programs, until they are in use (``resize_maps.py``)
 
-After an upgrade, the daemon finds the maps and programs of another release there. It converts the maps if possible, loads its own
-programs, and swaps them into the existing links, so that no interface is ever without a program.
+After an upgrade, the daemon finds the maps and programs of another release there. It loads its own programs, and swaps them into
+the existing links, so that no interface is ever without a program. Maps of another layout are replaced, which ends their
+connections. A change of the layout therefore needs a conversion of the current release's maps.
 """
 
 from __future__ import annotations
@@ -54,24 +55,25 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
     ensure_bpf_fs(path.parent.parent)
     path.mkdir(parents=True, exist_ok=True, mode=0o700)  # access to a map allows redirecting connections
     remove_pins(path / STAGING)  # a previous daemon may have stopped during a resize
+    was_pinned = (path / "maps").exists()
     maps = _pinned_maps(path / "maps")
     adopted = bool(maps)
-    # Loading takes over a second, so pinned programs of the same build are reused, unless a conversion has removed maps.
-    programs = _pinned_programs(path / build) if adopted and not has_missing_maps(maps) else {}
+    # Loading takes over a second, so pinned programs of the same build are reused.
+    programs = _pinned_programs(path / build) if adopted else {}
     if not programs:
-        if adopted:  # new per-service and per-server maps must have the same size as the adopted ones
+        if adopted:  # the programs must be loaded with the sizes of the adopted maps
             sizes = sizes.of_maps(maps)
         _load_and_pin(objects, path / "maps", path / build, sizes, maps)
         for pinned in maps.values():
             pinned.close()
         maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
         netfilter.replace_program(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC, which sends packets to it
-    instance = Instance(path, build, maps, programs, adopted)
+    instance = Instance(path, build, maps, programs, adopted, has_replaced_maps=was_pinned and not adopted)
     if not adopted:
         _initialise(instance)
     instance.connection_table.set_limit(sizes.buckets())
     # The daemon can be killed at any line above, and pins remain. The next daemon adopts only maps with a known version, so
-    # writing it last makes that daemon discard a half-initialised instance, or repeat an unfinished conversion.
+    # writing it last makes that daemon discard a half-initialised instance.
     instance.settings.version = LAYOUT_VERSION
     update_links(path / LINKS, programs)
     for directory in path.glob("programs-*"):
@@ -111,11 +113,11 @@ def build_directory(objects: Mapping[str, bytes]) -> str:
 
 
 def _pinned_maps(directory: Path) -> dict[str, Map]:
-    """Open the pinned maps if they have this layout or can be converted to it; remove them if not."""
+    """Open the pinned maps if they have this layout; remove them if not."""
     try:
         settings = _pinned_settings(directory)
         segments = (directory.parent / SEGMENTS / str(number) for number in range(1, settings.segment_mask + 1))
-        if all(map(Path.exists, segments)) and convert(directory, settings.version):
+        if settings.version == LAYOUT_VERSION and all(map(Path.exists, segments)):
             return _opened_maps(directory)
     except OSError:
         pass  # the maps are missing, incomplete or not Relevo's
@@ -245,71 +247,3 @@ def update_links(links: Path, programs: Mapping[str, int]) -> None:
             continue  # a netfilter link cannot be updated; netfilter.py attaches the new program first
         with contextlib.suppress(OSError), syscall.opened(file) as link:  # its interface may have been removed
             syscall.link_update(link, program)
-
-
-# Conversion of the pinned maps of earlier releases, so that connections survive an upgrade.
-#
-# The maps that hold services and connections have the same values in every layout of ``RENAMED``, some under other names. The
-# other maps are recreated, because they hold only counters or state that is useful for a few minutes at most.
-#
-# When you change the layout, add the previous version to ``RENAMED``, provided that the values of the maps in ``KEPT`` are
-# unchanged. If one of those changes, you must also convert its contents, or the upgrade ends all connections.
-
-
-KEPT: Final = frozenset(
-    (
-        "buckets",
-        "exits",
-        "guards",
-        "listings",
-        "segments",
-        "server_lists",
-        "servers",
-        "service_groups",
-        "service_index",
-        "service_ranges",
-        "services",
-        "settings",
-        "snat_addresses",
-        "traffic",
-        "translations",
-    )
-)
-"""Maps whose values are the same in every layout of ``RENAMED`` that has them."""
-RENAMED: Final[dict[int, dict[str, str]]] = {
-    4: {"rosters": "server_lists", "locals": "snat_addresses"},
-    6: {},
-    7: {},
-    8: {},
-    9: {},
-    10: {},
-    11: {},
-    12: {},
-    13: {},
-    14: {},
-    15: {},
-    16: {},
-}
-"""Old names of the kept maps, by the layout version that used them."""
-
-
-def has_missing_maps(pinned: Collection[str]) -> bool:
-    """Whether the layout has just been converted, so that the other maps must still be created by loading the programs."""
-    return KEPT.issuperset(pinned)
-
-
-def convert(directory: Path, version: int) -> bool:
-    """Keep the pinned maps in ``directory`` that this layout can use; return whether their version is supported.
-
-    This is idempotent. It runs again if the daemon is killed before it has loaded its programs, because the maps keep their old
-    version until then.
-    """
-    if version not in RENAMED:
-        return version == LAYOUT_VERSION
-    for previous, name in RENAMED[version].items():
-        if (directory / previous).exists():
-            (directory / previous).rename(directory / name)
-    for file in directory.iterdir():
-        if file.name not in KEPT:
-            file.unlink()
-    return True

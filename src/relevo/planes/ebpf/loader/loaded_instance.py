@@ -69,6 +69,7 @@ class Instance:
     maps: dict[str, Map]
     programs: dict[str, int]
     adopted: bool
+    has_replaced_maps: bool = False  # the pinned maps were incomplete, or had another layout
     # These two are memory-mapped, not copies: each assignment is visible to the programs.
     settings: Settings = field(init=False)
     sweep_progress: SweepProgress = field(init=False)

@@ -25,7 +25,7 @@ from relevo.wire.cluster.sync_notice import Kind, Notice
 REPEAT_S: Final = 0.25
 """The interval of REQUEST and SENDING."""
 RESPONSE_S: Final = 1.0
-"""The wait for the first response. There is none from keepalived, an earlier release, or the ``ebpf`` data plane."""
+"""The wait for the first response. There is none from keepalived or the ``ebpf`` data plane."""
 SILENCE_S: Final = 5.0
 """A transfer has ended if no SENDING arrives for this long."""
 READ_LIMIT: Final = 64

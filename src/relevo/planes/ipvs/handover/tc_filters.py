@@ -21,7 +21,7 @@ from relevo.host.running_kernel import kernel_version, load_module
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.syscall import BPF_F_BEFORE, TCX_EGRESS, TCX_INGRESS
 from relevo.wire.netlink import traffic_control
-from relevo.wire.netlink.traffic_control import EGRESS, INGRESS, IPVS_PRIORITY, PRIORITY, Filter
+from relevo.wire.netlink.traffic_control import EGRESS, INGRESS, IPVS_PRIORITY, Filter
 
 _IN_OWN_QDISC, _IN_FOREIGN_QDISC = "relevo", "relevo_in_foreign_qdisc"
 """The names of a filter. They tell the daemon that removes an abandoned one whether to remove the qdisc too."""
@@ -119,7 +119,7 @@ def load_kernel_modules() -> None:
 
 
 def remove_abandoned() -> None:
-    """Remove the filters that no process owns, including those of 0.3.0. Raise ``OSError`` on failure."""
+    """Remove the filters that no process owns. Raise ``OSError`` on failure."""
     for index in _interfaces_with("clsact") | _interfaces_with("ingress"):
         _remove(index, [(hook, each) for hook, each in _filters(index) if _is_abandoned(each)])
 
@@ -129,8 +129,6 @@ def _is_relevos(listed: Filter) -> bool:
 
 
 def _is_abandoned(listed: Filter) -> bool:
-    if listed.priority == PRIORITY and listed.is_classic:  # a reset filter of 0.3.0, which has no deadline
-        return True
     if not _is_relevos(listed):
         return False
     with _claim(listed.handle) as claim:
@@ -174,7 +172,6 @@ def _ignoring(*numbers: int) -> Iterator[None]:
 
 
 def _claim(handle: int) -> socket.socket:
-    """The name is the one that 0.3.0 uses for the filters of its handshake observer."""
     claim = socket.socket(socket.AF_UNIX)
     with contextlib.suppress(OSError):  # the name is in use, which protects the filter as well
         claim.bind(f"\0relevo-handshakes-{handle}")

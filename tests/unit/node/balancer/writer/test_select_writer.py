@@ -70,9 +70,6 @@ class Selection:
         claims = [WriterClaim.of(service, digest(each), rank, WriterVersion(*rest), outdated) for each, rank, *rest in claims]
         return self.receive(PeerWriters(tuple(claims)))
 
-    def legacy_peer(self, server, rank, term):
-        return self.receive(PeerWriters((WriterClaim(self.claim.service, digest(server), rank, term),)))
-
     def receive(self, observed):
         self.effects = self.balancer.receive(observed, self.node.now)
         return self
@@ -238,7 +235,6 @@ def test_version_is_the_highest_of_the_agreeing_peers_and_exceeds_that_of_a_star
     node = Selection().settle(A)
     assert (node.claim.server, node.claim.rank, node.claim.term) == (digest(A), 2, 0)
     assert node.peers((None, BACKUP, 9)).claim.version == WriterVersion(0, 1)
-    assert node.legacy_peer(A, BACKUP, 0).claim.version == WriterVersion(1, 1)
     assert node.peers((A, BACKUP, 1)).claim.version == WriterVersion(2)
     assert node.peers((A, BACKUP, 3), (A, BACKUP, 7)).claim.term == 7
     assert node.peers((A, BACKUP, 2)).claim.term == 7
@@ -249,7 +245,7 @@ def test_term_exceeds_all_known_terms_only_when_a_client_uses_a_new_writer():
     node = Selection().settle(A).peers((A, BACKUP, 4)).peers((None, BACKUP, 2))
     assert node.settle().settle(A).claim.version == WriterVersion(4)
     claim = node.settle(B).count(5).count(5).claim
-    assert (claim.version, claim.term) == (WriterVersion(4, 1), 3)
+    assert claim.version == WriterVersion(4, 1)
     assert node.count(6).count(7).claim.version == WriterVersion(5)
     assert node.peers((None, BACKUP, 8)).settle(C).count(1).claim.term == 9
     assert node.peers((None, BACKUP, 2**32 - 1)).settle(A).count(1).claim.term == 2**32 - 1
@@ -311,13 +307,6 @@ def test_selection_with_clients_is_withdrawn_only_for_a_higher_term():
     assert node.count(0).count(1).peers((None, BACKUP, 1), outdated=[A]).table == {A: 1}
     assert node.peers((None, BACKUP, 2), outdated=[A]).table == {}
     assert node.peers((A, BACKUP, 2)).settle(A).table == {A: 1}
-
-
-def test_peer_of_0_2_0_is_followed_unless_its_writer_is_outdated():
-    node = with_outdated_primary().legacy_peer(A, BACKUP, 3).legacy_peer(B, BACKUP, 4)
-    assert (node.table, node.claim.term) == ({A: 1}, 5)
-    assert node.settle(B).legacy_peer(B, BACKUP, 6).table == {}
-    assert node.legacy_peer(C, BACKUP, 7).settle(A, B, C).table == {C: 1}
 
 
 @pytest.mark.parametrize(

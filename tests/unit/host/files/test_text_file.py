@@ -1,15 +1,13 @@
 """Every supported encoding decodes to the same text, and encodes back to the same bytes."""
 
 import codecs
-import subprocess
-import sys
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import structs
 
-from relevo.host.files.decode_bom_and_newlines import decode_text_file, plain_text
+from relevo.host.files.text_file import InvalidText, decode_text_file, plain_text, without_bom
 from relevo.non_utf8 import decode_lossless
 
 LINES = "global_defs {\n    router_id LB1 # Büro\n}\n"
@@ -19,13 +17,8 @@ SAVED = {
     "Windows": LINES.replace("\n", "\r\n").encode(),
     "Windows, with BOM": codecs.BOM_UTF8 + LINES.replace("\n", "\r\n").encode(),
     "old Mac": LINES.replace("\n", "\r").encode(),
-    "UTF-16": codecs.BOM_UTF16_LE + LINES.encode("utf-16-le"),
-    "UTF-16, Windows": codecs.BOM_UTF16_LE + LINES.replace("\n", "\r\n").encode("utf-16-le"),
-    "UTF-16, big-endian": codecs.BOM_UTF16_BE + LINES.encode("utf-16-be"),
-    "UTF-16 without BOM": LINES.encode("utf-16-le"),
-    "UTF-16 without BOM, big-endian": LINES.encode("utf-16-be"),
-    "UTF-32": codecs.BOM_UTF32_LE + LINES.encode("utf-32-le"),
 }
+WIDE = [(mark + LINES).encode(f"utf-{width}-{order}") for mark in ("", "\ufeff") for width in (16, 32) for order in ("le", "be")]
 
 
 @pytest.mark.parametrize("data", SAVED.values(), ids=SAVED)
@@ -38,12 +31,17 @@ def test_encodings_decode_to_same_text_and_round_trip(data):
     assert decode_text_file(changed) == structs.replace(written, text=LINES.replace("LB1", "LB2"))
 
 
-def test_decoding_imports_no_codec_module():
-    program = (
-        "import encodings; from relevo.host.files.decode_bom_and_newlines import decode_text_file; encodings.__path__.clear();"
-        f"print(decode_text_file({SAVED['UTF-16']!r}).text == decode_text_file({SAVED['UTF-32']!r}).text)"
-    )
-    assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False).stdout == "True\n"
+@pytest.mark.parametrize("data", WIDE)
+def test_utf_16_and_utf_32_are_refused_with_the_remedy(data):
+    with pytest.raises(InvalidText, match="save it as UTF-8"):
+        decode_text_file(data)
+    with pytest.raises(InvalidText):
+        without_bom(data.replace(b"\xfc", b"u"))
+
+
+@pytest.mark.parametrize("start", [codecs.BOM_UTF8, codecs.BOM_UTF16_LE, b"a\0b", b"\0"])
+def test_binary_key_that_begins_like_a_text_is_unchanged(start):
+    assert without_bom(start + b"\x01\0\x90key") == start + b"\x01\0\x90key"
 
 
 @given(st.binary() | st.lists(st.sampled_from([b"a", b"\r", b"\n", b"\r\n", b"\xfc", codecs.BOM_UTF8]), max_size=9).map(b"".join))
@@ -64,5 +62,3 @@ def test_invalid_text_is_reported_with_position():
     assert decode_text_file(b"a\nB\xfcro").text == decode_lossless(b"a\nB\xfcro")
     with pytest.raises(ValueError, match="invalid UTF-8 in line 2: save the file as UTF-8"):
         plain_text(b"a\nB\xfcro")
-    with pytest.raises(ValueError, match="invalid UTF-16 at byte 3: save the file as UTF-8"):
-        decode_text_file(codecs.BOM_UTF16_LE + b"a")
