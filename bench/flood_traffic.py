@@ -139,7 +139,7 @@ KINDS: dict[str, tuple[Callable[[bytes], Iterator[bytes]] | None, bool]] = {
     NOTHING: (None, False),
     "adverts of lower priority": (adverts, False),
     "ARP claims": (arp_claims, False),
-    "synchronisation": (sync_messages, False),
+    "connection sync": (sync_messages, False),
     "synchronisation, key": (sync_messages, True),
     CONTROL: (None, False),
     "SYNs": (syns, False),

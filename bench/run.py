@@ -63,7 +63,7 @@ BENCHMARKS = {
     "held": lambda quick: capacity.held(),
     "flood": lambda quick: advert_flood.main(),
     "flood-traffic": lambda quick: flood_traffic.main(),
-    "synchronisation": lambda quick: synchronisation.main(*((100, 10_000) if quick else (1000, 100_000))),
+    "connection sync": lambda quick: synchronisation.main(*((100, 10_000) if quick else (1000, 100_000))),
     "master-change": lambda quick: master_change.main(4 if quick else 20),
     "restart": lambda quick: lone_restart.main(4 if quick else 20),
     "checks": lambda quick: checks.main(1 if quick else 3),

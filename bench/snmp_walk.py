@@ -17,7 +17,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from tests.interop.net_snmp import CHECK, SnmpHost, many_servers
+from tests.interop.net_snmp import CHECK, SnmpHost, too_many_servers
 
 from bench.measure import HEADER, Comparison, print_table, round_order
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
@@ -32,7 +32,7 @@ def main() -> None:
     parser.add_argument("--client", choices=("snmpwalk", "snmpbulkwalk"), default="snmpwalk")
     options = parser.parse_args()
     services = options.servers // SERVERS_PER_SERVICE
-    text = "global_defs {\nenable_snmp_checker\nsnmp_socket SOCKET\n}\n" + many_servers(services, SERVERS_PER_SERVICE)
+    text = "global_defs {\nenable_snmp_checker\nsnmp_socket SOCKET\n}\n" + too_many_servers(services, SERVERS_PER_SERVICE)
     comparison = Comparison(f"{options.client} of {options.servers} real servers", "s", "keepalived", "≤ 2.0")
     series = {"relevo": comparison.ours, "keepalived": comparison.theirs}
     with contextlib.ExitStack() as stack:

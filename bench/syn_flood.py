@@ -241,7 +241,7 @@ def main(*options: str) -> None:
     raise_descriptor_limit()
     os.sched_setaffinity(0, {0})
     network = Network()
-    flood_protection = FloodProtectionSettings() if "--off" in options else FloodProtectionSettings(syn_proof=0)
+    flood_protection = FloodProtectionSettings() if "--off" in options else FloodProtectionSettings(syn_challenge=0)
     rows = []
     try:
         prepare(network)
@@ -298,7 +298,9 @@ def main(*options: str) -> None:
         "packets at servers",
     ]
     print_table(
-        "SYN flood with SYN challenge" if flood_protection.syn_proof is not None else "SYN flood without protection", rows, header
+        "SYN flood with SYN challenge" if flood_protection.syn_challenge is not None else "SYN flood without protection",
+        rows,
+        header,
     )
     save("shield", [], rows=rows)
 

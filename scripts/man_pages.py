@@ -263,7 +263,7 @@ def manual_entry(entry: Entry) -> str:
     sentences += [f"Default: {entry.default}"] if entry.default else []
     sentences += [f"Write {entry.instead} instead"] if entry.instead else []
     if entry.standing is not SupportLevel.SUPPORTED:
-        sentences.append(f"{SUPPORT_LABELS[entry.standing].capitalize()}{f': {entry.reason}' if entry.reason else ''}")
+        sentences.append(f"{SUPPORT_LABELS[entry.standing].capitalize()}{f': {entry.why}' if entry.why else ''}")
     text = ". ".join(sentence.rstrip(".") for sentence in sentences) + "."
     return f".TP\n.B {roff(entry.keyword)}\\fR {roff(entry.syntax)}\n{roff(text)}\n"
 

@@ -39,7 +39,7 @@ relevo run --log-console -f conf >&2 &
 until ip address | grep -q 192.168.6.240/ && curl -sf http://127.0.0.1:9165/ >page; do kill -0 $!; sleep 1; done
 grep -q LVS_EXAMPLE_01 page
 relevo status --json | python3 -c 'import json, sys; print("plane:", json.load(sys.stdin)["balancer"]["plane"])'
-echo users: $(ps -o user:20= -C relevo-director,relevo-balancer,relevo-web | sort)
+echo users: $(ps -o user:20= -C relevo-vrrp,relevo-balancer,relevo-web | sort)
 relevo stop >&2
 wait $!
 dpkg --purge relevo >&2

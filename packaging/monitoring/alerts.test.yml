@@ -85,8 +85,8 @@ tests:
     input_series:
       - {series: 'relevo_problem{instance="a", level="critical", kind="service_down", subject="TCP 192.0.2.1:80"}', values: _x10 1x30 stale}
       - {series: 'relevo_problem{instance="a", level="warning", kind="servers_down", subject="TCP 192.0.2.1:81"}', values: _x10 1x30 stale}
-      - {series: 'relevo_problem{instance="a", level="warning", kind="certificate_ends", subject="certificate shop"}', values: _x10 1x30 stale}
-      - {series: 'relevo_problem{instance="a", level="warning", kind="director_silent", subject="director b"}', values: _x10 1x30 stale}
+      - {series: 'relevo_problem{instance="a", level="warning", kind="certificate_expiry", subject="certificate shop"}', values: _x10 1x30 stale}
+      - {series: 'relevo_problem{instance="a", level="warning", kind="peer_unreachable", subject="peer b"}', values: _x10 1x30 stale}
       - {series: 'relevo_problem{instance="a", level="warning", kind="alerts_stuck", subject="mails"}', values: _x10 1x30 stale}
       - {series: 'relevo_problem{instance="a", level="critical", kind="routes_fail", subject="BIRD"}', values: _x10 1x30 stale}
       - {series: 'relevo_plane_up{instance="a"}', values: 1x10 0x29 1x30}
@@ -121,13 +121,13 @@ tests:
       - eval_time: 17m
         alertname: RelevoCertificateEnds
         exp_alerts:
-          - exp_labels: {severity: warning, instance: a, level: warning, kind: certificate_ends, subject: certificate shop}
+          - exp_labels: {severity: warning, instance: a, level: warning, kind: certificate_expiry, subject: certificate shop}
             exp_annotations: {summary: "certificate shop must be renewed; run relevo status --problems on a"}
       - eval_time: 14m
         alertname: RelevoNotRedundant
         exp_alerts:
-          - exp_labels: {severity: warning, instance: a, level: warning, kind: director_silent, subject: director b}
-            exp_annotations: {summary: "a takeover may fail or lose connections: director b; run relevo status --problems on a"}
+          - exp_labels: {severity: warning, instance: a, level: warning, kind: peer_unreachable, subject: peer b}
+            exp_annotations: {summary: "a takeover may fail or lose connections: peer b; run relevo status --problems on a"}
       - eval_time: 30m
         alertname: RelevoAlertsWait
         exp_alerts:

@@ -56,7 +56,7 @@ groups:
         annotations:
           summary: "the data plane of {{ $labels.instance }} failed to apply the service table"
       - alert: RelevoCertificateEnds
-        expr: relevo_problem{kind="certificate_ends"}
+        expr: relevo_problem{kind="certificate_expiry"}
         for: 5m
         labels: {severity: "{{ $labels.level }}"}
         annotations:
@@ -69,7 +69,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable, so it may not take over if its peer fails"
       - alert: RelevoNotRedundant
-        expr: relevo_problem{kind=~"director_silent|backup_unreachable|sync_fails|sync_incomplete"}
+        expr: relevo_problem{kind=~"peer_unreachable|backup_unreachable|sync_fails|sync_incomplete"}
         for: 2m
         labels: {severity: "{{ $labels.level }}"}
         annotations:
@@ -99,8 +99,8 @@ groups:
       - alert: RelevoProblem
         expr: >-
           relevo_problem{
-            kind!~"two_masters|instance_fault|service_down|service_on_sorry_server|servers_down|plane_failed|certificate_ends",
-            kind!~"director_silent|backup_unreachable|sync_fails|sync_incomplete|reload_refused|alerts_stuck|no_node_with_role"
+            kind!~"two_masters|instance_fault|service_down|service_on_sorry_server|servers_down|plane_failed|certificate_expiry",
+            kind!~"peer_unreachable|backup_unreachable|sync_fails|sync_incomplete|reload_rejected|alerts_stuck|no_node_with_role"
           }
         for: 1m
         labels: {severity: "{{ $labels.level }}"}

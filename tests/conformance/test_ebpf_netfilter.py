@@ -126,7 +126,7 @@ def test_two_daemons_ignore_each_others_packet_copies(host: Host, topology: Topo
 
 
 def test_fwmark_service_has_syn_challenge_and_access_lists(host: Host, director: Director) -> None:
-    host.serve(key=ServiceKey.of_mark(7), server_port=0, flood_protection=FloodProtectionSettings(syn_proof=0))
+    host.serve(key=ServiceKey.of_mark(7), server_port=0, flood_protection=FloodProtectionSettings(syn_challenge=0))
     with host.rules("prerouting", ("ct state invalid drop", ""), MARKS):
         assert host.serves(source=(CLIENT[4], 0))
         (state,) = director.observe()

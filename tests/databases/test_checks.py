@@ -31,10 +31,10 @@ def wait_for_result(replica: Server, expected: str) -> None:
 
 def assert_login_and_tls(server: Server, other_ca: str, *tls: str) -> None:
     assert check(server) == "ok"
-    assert check(server, "password incorrect").startswith(Failure.LOGIN)
+    assert check(server, "password incorrect").startswith(Failure.LOGIN_FAILED)
     assert outcome(server.keyword, Endpoint(server.address, server.port), f"user {USER}").startswith("login failed: ")
     assert check(server, "role primary") == "primary"
-    assert check(server, "role replica") == f"{Failure.ROLE}: primary, expected replica"
+    assert check(server, "role replica") == f"{Failure.WRONG_ROLE}: primary, expected replica"
     (result,) = results(server.keyword, Endpoint(server.address, server.port), *LOGIN, *tls)
     assert (result.passed, result.certificate.name) == (True, "localhost")
     assert check(server, *tls, "sni_name localhost", ca=server.certificate) == "ok"
@@ -48,7 +48,7 @@ def assert_queries(server: Server) -> None:
     for value in ("1 = 2", "NULL", "0", "'0'", "'OFF'", "'false'"):
         assert check(server, f'query "SELECT {value}"') == "query failed: the first value is false, 0, empty or NULL"
     assert check(server, 'query "SELECT 1 LIMIT 0"') == "query failed: no row was returned"
-    assert check(server, 'query "SELEKT 1"').startswith(Failure.QUERY)
+    assert check(server, 'query "SELEKT 1"').startswith(Failure.QUERY_FAILED)
     assert check(server, "tls", """query "SELECT repeat('x', 300000)" """) == "too large: more than 262144 bytes"
     assert check(server, "database missing").startswith("login failed: ")
 
@@ -69,7 +69,7 @@ def test_postgresql_login_role_query_and_tls(tmp_path) -> None:
         primary.start()
         replica.promote()
         assert check(replica, "role primary") == "primary"
-        assert check(replica, 'query "SHOW transaction_read_only"').startswith(Failure.QUERY)
+        assert check(replica, 'query "SHOW transaction_read_only"').startswith(Failure.QUERY_FAILED)
         replica.run(f"ALTER ROLE {USER} SET default_transaction_read_only = on")
         assert check(replica, "role primary", 'query "SHOW transaction_read_only"') == "primary"
         replica.run(f"ALTER ROLE {USER} RESET ALL; ALTER DATABASE postgres SET default_transaction_read_only = on")
@@ -83,7 +83,7 @@ def test_pgbouncer_is_unavailable_while_paused_disabled_full_or_without_its_serv
         assert (check(pooler), check(pooler, "role primary", 'query "SELECT 1"')) == ("ok", "primary")
         assert check(pooler, "database pgbouncer", 'query "SHOW VERSION"') == "ok"
         for line in ("password incorrect", "database missing", "user missing"):
-            assert check(pooler, line).startswith(Failure.LOGIN)
+            assert check(pooler, line).startswith(Failure.LOGIN_FAILED)
         for command, undo in (
             ("PAUSE", "RESUME"),
             ("DISABLE postgres", "ENABLE postgres"),
@@ -105,10 +105,10 @@ def test_mariadb_login_role_query_and_tls(tmp_path) -> None:
         assert_queries(server)
         assert check(server, "role synced") == "wrong role: not a Galera node, expected synced"
         is_read_only = """query "SHOW VARIABLES LIKE 'read_only'" """
-        assert check(server, is_read_only).startswith(Failure.QUERY)
+        assert check(server, is_read_only).startswith(Failure.QUERY_FAILED)
         server.run("INSTALL SONAME 'auth_ed25519'")
         server.run("CREATE USER edwards IDENTIFIED VIA ed25519 USING PASSWORD('other')")
-        assert check(server, "user edwards").startswith(Failure.LOGIN)
+        assert check(server, "user edwards").startswith(Failure.LOGIN_FAILED)
         server.run("SET GLOBAL read_only = ON")
         assert check(server, is_read_only) == "ok"
         assert check(server, "role replica") == NOT_REPLICATING

@@ -189,7 +189,7 @@ def test_galera_node_that_is_desynced_or_has_no_role() -> None:
             first.run("SET GLOBAL wsrep_desync = OFF")
             first.run("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'")
             wait_until(lambda: first.status("wsrep_cluster_status") != "Primary", LIMIT_S, "the node loses its quorum")
-            assert states() == {(Failure.ROLE, False, False, True)}
+            assert states() == {(Failure.WRONG_ROLE, False, False, True)}
 
 
 # -- Redis -------------------------------------------------------------------------------------------------------------

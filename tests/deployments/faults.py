@@ -181,7 +181,7 @@ def reboot_in_maintenance(site: Site, observer: Observer) -> None:
 
 def hung_vrrp_process(site: Site, observer: Observer) -> None:
     """Both nodes have the VIP until the process is replaced. The new master may report that, but the problem must then expire."""
-    (pid,) = (worker.pid for worker in site.master().daemon.snapshot().workers if worker.role == "director")
+    (pid,) = (worker.pid for worker in site.master().daemon.snapshot().workers if worker.role == "vrrp")
     backup = site.nodes[1].machine.address
     observer.close_sessions()
     with observer.step("the VRRP process hangs", detection_s=0.0, observe_s=WATCHDOG_S + EXPIRY_S):

@@ -28,7 +28,7 @@ class Loss(NamedTuple):
 
 
 def stopped_vrrp_process(site: Site, observer: Observer) -> Loss:
-    return _measure(site, observer, lambda: _stop_worker(site, "director"))
+    return _measure(site, observer, lambda: _stop_worker(site, "vrrp"))
 
 
 def stopped_balancer(site: Site, observer: Observer) -> Loss:

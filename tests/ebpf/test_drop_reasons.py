@@ -192,12 +192,12 @@ def refused_by_reset(director: Director) -> tuple[int, dict[Reason, int]]:
 
 
 def from_an_unverified_client(director: Director) -> tuple[int, dict[Reason, int]]:
-    director.serve(flood_protection=FloodProtectionSettings(syn_proof=0))
+    director.serve(flood_protection=FloodProtectionSettings(syn_challenge=0))
     return run_tc(director, syn())
 
 
 def with_a_challenge_response(director: Director) -> tuple[int, dict[Reason, int]]:
-    director.serve(flood_protection=FloodProtectionSettings(syn_proof=0))
+    director.serve(flood_protection=FloodProtectionSettings(syn_challenge=0))
     number = IP(director.tc(syn()).packet)[TCP].ack
     return run_tc(director, from_client(ip(CLIENT[4], VIRTUAL[4]) / TCP(sport=CLIENT_PORT, dport=PORT, flags="R", seq=number)))
 

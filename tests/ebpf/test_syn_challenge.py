@@ -42,7 +42,7 @@ from tests.ebpf.packets import (
     syn,
 )
 
-ALWAYS = FloodProtectionSettings(syn_proof=0)
+ALWAYS = FloodProtectionSettings(syn_challenge=0)
 GUESSES = 10_000
 """GUESSES of bpf/syn_challenge.h."""
 LOOPBACK = 1
@@ -107,7 +107,7 @@ def xdp_interface(director: Director) -> Iterator[int]:
 
 @families
 def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Director, xdp_interface: int, family: int) -> None:
-    key = director.serve(family, flood_protection=FloodProtectionSettings(syn_proof=5))
+    key = director.serve(family, flood_protection=FloodProtectionSettings(syn_challenge=5))
     request = segment(family, flags="S", seq=77, options=[("MSS", 1460), ("WScale", 7)])
     assert director.xdp(request, xdp_interface).verdict == XDP_PASS  # the SYN challenge is not active yet
     for port in range(7):
@@ -202,7 +202,7 @@ def test_ipv6_clients_are_verified_per_64_prefix(director: Director) -> None:
 
 
 def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(director: Director) -> None:
-    key = director.serve(flood_protection=FloodProtectionSettings(syn_proof=5))
+    key = director.serve(flood_protection=FloodProtectionSettings(syn_challenge=5))
     for port in range(5):
         director.run(syn(port=1000 + port))
     assert len(director.connections()) == 5
@@ -224,7 +224,7 @@ ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\5relv"
 
 
 def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> None:
-    key = director.serve(flood_protection=FloodProtectionSettings(syn_proof=5))
+    key = director.serve(flood_protection=FloodProtectionSettings(syn_challenge=5))
     director.settings.flags |= SettingFlag.FILTERS
     for port in range(5):
         assert director.tc(syn(port=1000 + port)).reasons == {Reason.PASS_FILTERS: 1}
@@ -237,7 +237,7 @@ def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> 
 def test_editing_the_challenge_resets_it_and_removing_it_disables_it(director: Director) -> None:
     key = director.serve(flood_protection=ALWAYS)
     assert_challenge(director.tc(syn()))
-    director.apply(EditService(ServiceEntry(key=key, flood_protection=FloodProtectionSettings(syn_proof=1000))))
+    director.apply(EditService(ServiceEntry(key=key, flood_protection=FloodProtectionSettings(syn_challenge=1000))))
     assert director.flood_protection(key) == FloodProtectionState(up=False, above=1000)
     director.apply(EditService(ServiceEntry(key=key)))
     assert director.run(syn())[0] == REDIRECT

@@ -56,7 +56,7 @@ def serve(
     real = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding)
     assert plane.apply(AddService(entry), AddServer(key, real)) == []
     retransmissions(network, client, key.endpoint)
-    assert plane.apply(EditService(replace(entry, flood_protection=FloodProtectionSettings(syn_proof=0)))) == []
+    assert plane.apply(EditService(replace(entry, flood_protection=FloodProtectionSettings(syn_challenge=0)))) == []
     return key.endpoint
 
 

@@ -232,8 +232,10 @@ class TradeOffs:
             until = -math.inf
             for start, end in self.ours.silences(partial(message_s, master, backup, link=link)):
                 # A master that has restarted as a backup sends no adverts, so only its heartbeats would have ended the wait.
-                still_waits = start < until and self.ours.before(start - 0.001).network.heartbeat_s[master, backup] == math.inf
-                if not still_waits and master not in self.ours.holders(self.vip, start - self.failover_s, start):
+                trial_timed_out = (
+                    start < until and self.ours.before(start - 0.001).network.heartbeat_s[master, backup] == math.inf
+                )
+                if not trial_timed_out and master not in self.ours.holders(self.vip, start - self.failover_s, start):
                     continue
                 holders = self.ours.before(start + cluster.margin_s).holders
                 wait_s = self.failover_s + cluster.fence_s

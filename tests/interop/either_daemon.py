@@ -42,7 +42,7 @@ def has_vip() -> bool:
 
 
 def vrrp_pid(daemon: RunningDaemon) -> int:
-    return next(worker.pid for worker in daemon.wait_for(lambda snapshot: snapshot.workers).workers if worker.role == "director")
+    return next(worker.pid for worker in daemon.wait_for(lambda snapshot: snapshot.workers).workers if worker.role == "vrrp")
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ Trap = tuple[str, ...]
 """The OID of a trap, followed by its variables as ``OID = TYPE: VALUE``."""
 
 
-def many_servers(services: int, servers: int) -> str:
+def too_many_servers(services: int, servers: int) -> str:
     """Return virtual servers that each have this many real servers, up to 250, without checks."""
     blocks = []
     for service in range(services):

@@ -50,7 +50,7 @@ def host(tmp_path: Path) -> Iterator[BusHost]:
 
 
 def status(host: BusHost) -> dict[str, Any]:
-    return json.loads(host.run(sys.executable, "-m", "relevo", "status", "-j").stdout or '{"conditions": []}')
+    return json.loads(host.run(sys.executable, "-m", "relevo", "status", "-j").stdout or '{"raised_problems": []}')
 
 
 def worker(host: BusHost) -> dict[str, Any] | None:
@@ -58,7 +58,7 @@ def worker(host: BusHost) -> dict[str, Any] | None:
 
 
 def bus_problem(host: BusHost) -> str:
-    return "".join(json.dumps(problem) for problem in status(host)["conditions"] if problem["kind"] == "dbus_fails")
+    return "".join(json.dumps(problem) for problem in status(host)["raised_problems"] if problem["kind"] == "dbus_fails")
 
 
 def wait_for_log(host: BusHost, text: str, count: int = 1) -> None:
@@ -186,5 +186,5 @@ def test_instances_without_an_interface_use_the_configured_name_and_may_conflict
     settings = "global_defs {\nenable_dbus\ndbus_no_interface_name un-bound\n}\n"
     host.start_daemon(RELEVO_KEEPALIVED, settings + unbound("A", 2, "v-0") + unbound("B", 3, "v1"))
     host.wait_for_signal("Instance/un_bound/7/IPv4", "2")
-    reasons = {problem["subject"]: problem["reason"] for problem in status(host)["conditions"]}
+    reasons = {problem["subject"]: problem["reason"] for problem in status(host)["raised_problems"]}
     assert reasons["D-Bus object of B"] == f"its path {ROOT}/Instance/un_bound/7/IPv4 already belongs to A"

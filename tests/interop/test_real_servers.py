@@ -187,7 +187,7 @@ def test_udp_check_with_dns_payload_matches_the_reply(knot: int) -> None:
     settings = "payload " + query.hex(" ") + "\nrequire_reply 00 07 XX X0\nmin_reply_length 40"
     assert run_check(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{settings}\n}}").passed
     wrong = settings.replace("require_reply 00 07", "require_reply 00 08")
-    assert run_check(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wrong}\n}}").failure is Failure.REPLY
+    assert run_check(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wrong}\n}}").failure is Failure.WRONG_REPLY
 
 
 class SmtpHandler:

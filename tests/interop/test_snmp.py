@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from tests.conftest import program, shell
-from tests.interop.net_snmp import CHECK, KEEPALIVED_MIB, RFC2787, RFC6527, VRRP, SnmpHost, many_servers
+from tests.interop.net_snmp import CHECK, KEEPALIVED_MIB, RFC2787, RFC6527, VRRP, SnmpHost, too_many_servers
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 
@@ -66,7 +66,7 @@ def status(host: SnmpHost) -> dict[str, Any]:
 
 def problem(host: SnmpHost) -> str:
     """Return the ``snmp_fails`` problem as JSON, or an empty string."""
-    return "".join(json.dumps(each) for each in status(host).get("conditions", ()) if each["kind"] == "snmp_fails")
+    return "".join(json.dumps(each) for each in status(host).get("raised_problems", ()) if each["kind"] == "snmp_fails")
 
 
 def worker_pid(host: SnmpHost) -> int | None:
@@ -131,7 +131,7 @@ def test_script_paths_are_the_files_that_run_also_after_a_reload(host: SnmpHost)
     parts = (
         f"vrrp_script check {{\n{script}}}\n",
         INSTANCE.replace("version 3", "version 3\ntrack_script {\ncheck\n}"),
-        many_servers(1, 1).replace("NAT\n", "NAT\n" + "".join(notify[:2])).replace("{\n}", "{\n" + "".join(notify[2:]) + "}"),
+        too_many_servers(1, 1).replace("NAT\n", "NAT\n" + "".join(notify[:2])).replace("{\n}", "{\n" + "".join(notify[2:]) + "}"),
     )
     settings = f"{SNMP}\ndata_plane memory\nscript_user root\nsnmp_vs_stats_update_interval 0.1"
     host.start_snmpd()
@@ -165,7 +165,7 @@ def test_set_changes_an_instance_and_a_weight_until_a_reload(host: SnmpHost) -> 
     weight = f"{CHECK}.4.1.7.1.1"
     host.start_snmpd()
     settings = f"{SNMP}\ndata_plane memory\nsnmp_vs_stats_update_interval 0.1"
-    host.start_daemon("relevo", configuration(INSTANCE, many_servers(1, 1), settings=settings))
+    host.start_daemon("relevo", configuration(INSTANCE, too_many_servers(1, 1), settings=settings))
     host.wait_for(STATE, MASTER)
     host.wait_for(weight, "INTEGER: 1")
     for *assignment, error in (
@@ -244,7 +244,7 @@ def test_hung_snmpd_is_a_problem_and_its_traps_arrive_later(host: SnmpHost) -> N
     host.processes["snmpd"].send_signal(signal.SIGSTOP)
     shell("ip link set uplink1 down")
     host.wait(lambda: "did not respond within 10 s" in problem(host), "the problem is raised")
-    assert status(host)["director"]["instances"][0]["state"] == "FAULT"
+    assert status(host)["vrrp"]["instances"][0]["state"] == "FAULT"
     host.processes["snmpd"].send_signal(signal.SIGCONT)
     host.wait(lambda: FAULT in instance_states(host) and not problem(host), "the subagent recovers")
 
@@ -253,7 +253,7 @@ def test_hung_snmpd_is_a_problem_and_its_traps_arrive_later(host: SnmpHost) -> N
 def test_walk_of_ten_thousand_servers_completes_during_failovers(host: SnmpHost) -> None:
     program("snmpbulkwalk")
     host.start_snmpd()
-    host.start_daemon("relevo", configuration(INSTANCE, many_servers(40, 250), settings=f"{SNMP}\ndata_plane memory"))
+    host.start_daemon("relevo", configuration(INSTANCE, too_many_servers(40, 250), settings=f"{SNMP}\ndata_plane memory"))
     host.wait_for(f"{CHECK}.4.1.6.40.250", "INTEGER: 1")
     host.wait_for(STATE, MASTER)
     walks: list[subprocess.CompletedProcess[str]] = []

@@ -56,7 +56,7 @@ def test_vrrp_process_restart_causes_no_failover():
     with TwoSwitchPair("relevo") as rig:
         rig.settle(0.5)
         pids = process_tree(rig.daemons["a"].process.pid)
-        (director,) = (pid for pid in pids if "director" in Path(f"/proc/{pid}/comm").read_text())
+        (director,) = (pid for pid in pids if "vrrp" in Path(f"/proc/{pid}/comm").read_text())
         os.kill(pids[0], signal.SIGSTOP)  # delay the replacement, as a thousand instances would
         os.kill(director, signal.SIGKILL)
         rig.watch(1)

@@ -122,7 +122,7 @@ def test_no_connection_ends_while_the_vip_stays(site):
     await_shared(backup, COUNT)
 
     def vrrp_process():
-        return next(worker.pid for worker in master.snapshot().workers if worker.role == "director")
+        return next(worker.pid for worker in master.snapshot().workers if worker.role == "vrrp")
 
     killed = vrrp_process()
     os.kill(killed, signal.SIGKILL)

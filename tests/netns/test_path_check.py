@@ -327,7 +327,7 @@ def test_service_that_has_never_worked_is_critical_until_the_fault_is_fixed(netw
         with clients(network, VIRTUAL):
             wait_until(lambda: "is not serving its clients" in daemon.log(), 60, "the problem")
             (problem,) = outages(daemon.wait_for(outages))
-            assert (problem.level, problem.structured_reason.kind) == (Level.CRITICAL, cause)
+            assert (problem.level, problem.why.kind) == (Level.CRITICAL, cause)
             assert daemon.request(schema.Status()).balancer.services[0].servers[0].in_plane
             run(network, host, fix)
             wait_until(lambda: not outages(daemon.request(schema.Status())), 60, "the end of the problem")

@@ -154,7 +154,7 @@ def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause
     with adverts_lost_one_way(testbed):
         wait_until(held, LIMIT_S, "the master reports that its adverts are lost")
         since = held()
-        os.kill(testbed.cluster.worker_pid(testbed.directors[0], "director"), signal.SIGKILL)
+        os.kill(testbed.cluster.worker_pid(testbed.directors[0], "vrrp"), signal.SIGKILL)
         wait_until(lambda: sent() < 5, LIMIT_S, "the VRRP process is restarted")
         wait_until(lambda: held() != since or sent() > 30, LIMIT_S, "the dead worker's problems would have expired")
         assert held() == since

@@ -70,10 +70,10 @@ def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(sta
 def test_hung_or_killed_worker_is_still_recorded(start_example: StartExample, tmp_path: Path) -> None:
     cluster = start_example()
     director = cluster.topology.directors[0]
-    pid = cluster.worker_pid(director, "director")
+    pid = cluster.worker_pid(director, "vrrp")
     os.kill(pid, signal.SIGSTOP)
     hanging = replayed(record(cluster, director, tmp_path / "hanging"))
-    wait_until(lambda: cluster.worker_pid(director, "director") != pid, 30, "the VRRP process is restarted")
+    wait_until(lambda: cluster.worker_pid(director, "vrrp") != pid, 30, "the VRRP process is restarted")
     wait_for_state(cluster, director, "MASTER")
     instances = [state for name, state, _ in replayed(record(cluster, director, tmp_path / "dead")) if name == "VI_1"]
     assert [state for name, state, _ in hanging if name == "VI_1"] == ["BACKUP", "MASTER"]

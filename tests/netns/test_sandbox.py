@@ -112,7 +112,7 @@ def successful_attempts(log: str) -> list[str]:
 @pytest.mark.usefixtures("lone_host")
 @pytest.mark.parametrize("plane", ["proxy", "ebpf"])
 def test_escape_attempts_fail_when_started_as_root(directory: Path, plane: str) -> None:
-    expected = {"director", "balancer", "mail", "compiler", *(["proxy"] if plane == "proxy" else [])}
+    expected = {"vrrp", "balancer", "mail", "compiler", *(["proxy"] if plane == "proxy" else [])}
     mount_private_bpffs()
     log = run_with_attempts(directory, plane, expected)
     assert successful_attempts(log) == []
@@ -124,6 +124,6 @@ def test_escape_attempts_fail_when_started_unprivileged(directory: Path) -> None
     user = USER if os.geteuid() == 0 else None
     if user is not None and not runs_as(user):
         pytest.skip("only root can read this Python installation")
-    log = run_with_attempts(directory, "proxy", {"director", "balancer", "mail", "compiler", "proxy"}, user)
+    log = run_with_attempts(directory, "proxy", {"vrrp", "balancer", "mail", "compiler", "proxy"}, user)
     assert successful_attempts(log) == []
     assert "worker processes run as the daemon's user, because it is not root" in log

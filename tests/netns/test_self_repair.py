@@ -122,9 +122,9 @@ def test_inaccessible_pins_are_only_a_warning(start_example, tmp_path):
 @pytest.mark.parametrize(
     ("plane", "role"),
     [
-        ("proxy", "director"),
+        ("proxy", "vrrp"),
         *(pytest.param("proxy", role, marks=pytest.mark.full) for role in ("balancer", "proxy", "web")),
-        *(pytest.param("ebpf", role, marks=pytest.mark.full) for role in ("director", "balancer")),
+        *(pytest.param("ebpf", role, marks=pytest.mark.full) for role in ("vrrp", "balancer")),
     ],
 )
 def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path, request):

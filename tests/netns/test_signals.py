@@ -45,7 +45,7 @@ def test_signals_to_workers_cause_dumps_and_stop_no_process(cluster: Cluster) ->
         file.unlink(missing_ok=True)
         for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, signal.SIGRTMAX - 1, signal.SIGHUP):
             os.kill(worker.pid, number)
-        if worker.role in ("director", "balancer"):
+        if worker.role in ("vrrp", "balancer"):
             wait_until(file.exists, 10.0, f"the signal to the {worker.role} process causes a dump")
     after = cluster.snapshot(director)
     assert after.vrrp.instances[0].became_master >= before.vrrp.instances[0].became_master

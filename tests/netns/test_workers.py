@@ -22,13 +22,13 @@ def test_killed_worker_is_restarted_within_a_second_without_an_alert(cluster: Cl
     master, backup = cluster.topology.directors
     wait_until(lambda: len(cluster.inbox(master)) >= 2, 5.0, "the startup emails are delivered")
     emails = len(cluster.inbox(master))
-    for role in ("director", "balancer", *(["proxy"] if cluster.snapshot(master).balancer.plane == "proxy" else [])):
+    for role in ("vrrp", "balancer", *(["proxy"] if cluster.snapshot(master).balancer.plane == "proxy" else [])):
         watch = kill_under_load(cluster, role)
         assert (state_of(cluster, master), state_of(cluster, backup)) == ("MASTER", "BACKUP"), role
         assert cluster.snapshot(backup).vrrp.instances[0].became_master == 0, f"{role}: the backup took over"
         assert watch.longest_gap_s() < 1.0, f"{role}: no response for {watch.longest_gap_s():.2f} s"
         assert watch.failed == 0 or role == "proxy", f"{role}: {watch.failed} of {watch.sent} requests failed"
-        assert len(cluster.inbox(master)) == emails or role != "director"
+        assert len(cluster.inbox(master)) == emails or role != "vrrp"
     assert "Traceback" not in cluster.log_text(master)
 
 
@@ -61,9 +61,9 @@ def test_vip_stays_while_the_vrrp_process_is_restarted(cluster: Cluster) -> None
     before = created_at()
     assert len(before) == 1
     for _ in range(3):
-        previous = cluster.worker_pid(master, "director")
+        previous = cluster.worker_pid(master, "vrrp")
         os.kill(previous, signal.SIGKILL)
-        wait_until(lambda previous=previous: cluster.worker_pid(master, "director") != previous, 1.0, "a new worker")
+        wait_until(lambda previous=previous: cluster.worker_pid(master, "vrrp") != previous, 1.0, "a new worker")
         wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
         wait_until(lambda: state_of(cluster, master) == "MASTER", 1.0, "master again")
     assert created_at() == before, "the VIP was briefly removed"

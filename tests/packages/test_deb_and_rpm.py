@@ -126,7 +126,7 @@ def test_pair_fails_over_and_removal_keeps_configuration_and_state(manager: Mana
         assert states.split() == ["disabled", "inactive"]
         system.run(f"systemctl enable --now {unit}")
     await_state(relevo(master), "MASTER")
-    assert master.run("ps -o user= -C relevo-director").split() == ["relevo"]
+    assert master.run("ps -o user= -C relevo-vrrp").split() == ["relevo"]
     assert master.run(manager.verify) == ""
     master.run("/usr/lib/relevo/bin/python3 -c 'import relevo.probes.mysql, relevo.probes.pgsql'")
     master.run(f"relevo server {VIP}:80 10.6.0.2:8000 weight 7 --keep --reason before-removal")

@@ -2,7 +2,7 @@
 
 ``state/COMMIT.tar.gz`` holds the directory that a release left, with undelivered alerts, and the configuration that it ran with.
 The file of its discovered servers is omitted, so these servers can come only from the state directory. So are the
-lines ``deny_file`` and ``allow_file`` of 2f5eb18, which a rollback restores with the stored copies of these lists.
+lines ``deny_file`` and ``allow_file`` of 2f5eb18 and later, which a rollback restores with the stored copies of these lists.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import pytest
 from aiosmtpd.controller import Controller
 
 from relevo.api import schema
+from relevo.migrations.names_of_0_4 import EVENT_STATES, SUBJECTS
 from tests.conftest import shell
 from tests.support.waiting import wait_until
 from tests.unit.alerts.smtp import Inbox
@@ -43,6 +44,7 @@ class Stored(NamedTuple):
     rollback: tuple[tuple[object, object], ...] = ()
 
 
+WITH_LISTS = (("", LISTS.format("denied")), ("", LISTS.format("allowed")))
 RELEASES = {
     "18a66b7": Stored(3),
     "1c3d622": Stored(29, webhook=29),
@@ -50,7 +52,8 @@ RELEASES = {
     "9807ef2": Stored(5, 31, 32, 2763, rollback=((7, 1),)),
     "95aab33": Stored(5, 31, 32, 2764, rollback=((7, 1),)),
     "dc12a37": Stored(5, 31, 32, 2769, rollback=((7, 1),)),
-    "2f5eb18": Stored(5, 33, 34, 2763, rollback=(("", LISTS.format("denied")), ("", LISTS.format("allowed")))),
+    "2f5eb18": Stored(5, 33, 34, 2763, rollback=WITH_LISTS),
+    "e974e48": Stored(5, 33, 34, 2764, rollback=WITH_LISTS),
 }
 
 
@@ -81,7 +84,7 @@ def mailed(inbox: Inbox, recipient: str) -> list[str]:
 @pytest.mark.parametrize(
     "commit",
     [
-        commit if commit in ("95aab33", "dc12a37", "2f5eb18") else pytest.param(commit, marks=pytest.mark.full)
+        commit if commit in ("95aab33", "2f5eb18", "e974e48") else pytest.param(commit, marks=pytest.mark.full)
         for commit in RELEASES
     ],
 )
@@ -122,6 +125,7 @@ def test_state_directory_of_a_release_opens_completely(commit: str, tmp_path: Pa
                 assert (drained.overridden_by, drained.override_reason) == ("root", "disk swap")
         events = daemon.request(schema.Events(limit=0, since_at=0.0)).events
         assert sum(event.number == 0 for event in events) == stored.events
+        assert [event for event in events if event.state in EVENT_STATES or event.name in SUBJECTS] == []
         # The alerts of this daemon follow the stored ones.
         for expected, received in (
             (admin, lambda: mailed(inbox, "admin@example.com")),

@@ -101,4 +101,4 @@ class Cluster:
         return vrrp_snapshot(self.hosts[name].engine, 0.0, "", self.simulation.now).instances[0]
 
     def problems(self, name):
-        return [(problem.kind, problem.structured_reason.kind) for problem in self.hosts[name].active_problems()]
+        return [(problem.kind, problem.why.kind) for problem in self.hosts[name].active_problems()]

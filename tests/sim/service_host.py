@@ -78,7 +78,7 @@ class ServiceHost:
                 _, _, key, check = heapq.heappop(self._probes)
                 result = self._passes(check)
                 if not isinstance(result, Result):
-                    result = Result(run_id=self.run_id) if result else Result(Failure.REFUSED)
+                    result = Result(run_id=self.run_id) if result else Result(Failure.CONNECTION_REFUSED)
                 self._execute(self.recorder.receive(ProbeFinished(key, result), self.now))
             self._execute(self.recorder.expire(self.now))
         self.now = until

@@ -28,7 +28,7 @@ def test_failover_after_crash_takes_at_most_450_ms(after_s, more):
     cluster.crash("a")
     assert cluster.run(1.0) == "b"
     assert 0.32 <= cluster.none_s <= 0.45
-    assert cluster.hosts["b"].events[-1].reason.kind == "master_silent"
+    assert cluster.hosts["b"].events[-1].reason.kind == "master_timed_out"
 
 
 @pytest.mark.parametrize(("cable", "within_s"), [(True, 0.62), (False, 0.45)])
@@ -109,8 +109,8 @@ def test_blocked_adverts_keep_master_and_both_nodes_report_problem(instance):
     cluster = Cluster(instance=instance)
     cluster.lan.vrrp_blocked = {"b"}
     assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
-    assert cluster.problems("a") == [("adverts_cut", "adverts_not_taken")]
-    assert cluster.problems("b") == [("adverts_cut", "adverts_missing")]
+    assert cluster.problems("a") == [("adverts_blocked", "adverts_not_delivered")]
+    assert cluster.problems("b") == [("adverts_blocked", "adverts_missing")]
     cluster.lan.vrrp_blocked = set()
     assert (cluster.run(2.0), cluster.problems("a"), cluster.problems("b")) == ("a", [], [])
 
@@ -257,7 +257,7 @@ def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
     cluster.crash("a")
     cluster.run(5.0)
     assert (cluster.run(10.0), cluster.none_s) == ("b", 0)
-    assert "not_in_force" in [problem.kind for problem in cluster.hosts["b"].active_problems()]
+    assert "not_in_effect" in [problem.kind for problem in cluster.hosts["b"].active_problems()]
 
 
 def test_node_that_can_only_receive_does_not_preempt_new_master():
@@ -270,7 +270,7 @@ def test_both_nodes_stay_master_and_report_it_if_connectivity_is_unknown():
     cluster = Cluster(cable=True)
     cluster.lan.cut = {"a"}
     assert (cluster.run(12.0), cluster.takeovers()) == ("ab", 1)
-    assert cluster.problems("a") == cluster.problems("b") == [("adverts_cut", "both_serve")]
+    assert cluster.problems("a") == cluster.problems("b") == [("adverts_blocked", "both_serve")]
     assert cluster.snapshot("a").no_successor.kind == "peer_cut_off"
 
 
@@ -434,7 +434,7 @@ def test_vip_order_may_differ_between_nodes():
 
 def test_witness_reachable_only_through_vip_subnet_is_ignored_by_master_too():
     cluster = Cluster(more="witness 192.0.2.254\nno_quorum_policy yield", instance="virtual_ipaddress {\n192.0.2.10/24\n}")
-    assert cluster.problems("a") == cluster.problems("b") == [("not_in_force", "text")]
+    assert cluster.problems("a") == cluster.problems("b") == [("not_in_effect", "text")]
     cluster.lan.cut = {"b"}
     cluster.run(20.0)
     assert cluster.takeovers() == 1
@@ -477,7 +477,7 @@ def test_heartbeats_without_key_do_not_override_authenticated_adverts():
 
 def test_witness_outside_all_local_subnets_is_reported():
     cluster = Cluster(more="witness 192.0.2.1\nno_quorum_policy yield")
-    assert cluster.problems("b") == [("not_in_force", "text")]
+    assert cluster.problems("b") == [("not_in_effect", "text")]
     cluster.crash("a")
     assert cluster.run(0.5) == "b"
 
@@ -581,7 +581,7 @@ def test_silent_witness_is_reported_before_it_blocks_fencing():
     assert cluster.problems("a") == cluster.problems("b") == [("witness_unreachable", "no_arp_reply")]
     cluster.crash("a")
     assert (cluster.run(4.0), runs) == ("", [])
-    assert ("not_fenced", "witness_silent") in cluster.problems("b")
+    assert ("not_fenced", "witness_unreachable") in cluster.problems("b")
     cluster.router.kernel.add(InterfaceAddress(cluster.router.kernel.links["eth0"].index, "10.0.0.253", 24))
     cluster.run(0.5)
     assert (runs, cluster.problems("b")) == (["10.0.0.1"], [("not_fenced", "text")])

@@ -168,7 +168,7 @@ def run_on_pair(*events):
 def test_outage_duration_for_each_fault_of_master(fault, none_s, two_s):
     result = run_on_pair(Event(100.0, fault, "a", 1000.0, "eth0"))
     assert result.violation is None
-    for masters, (min_s, max_s) in ((OutageKind.NONE, none_s), (OutageKind.TWO, two_s)):
+    for masters, (min_s, max_s) in ((OutageKind.NO_MASTER, none_s), (OutageKind.TWO_MASTERS, two_s)):
         outages = [outage for outage in result.outages if outage.kind is masters]
         assert min_s <= round(max((outage.lasts_s for outage in outages), default=0.0), 6) <= max_s
         assert any(outage.until_repaired for outage in outages) is (min_s > 900)

@@ -10,7 +10,13 @@ from collections.abc import Set
 from relevo.fsm.check import Failure
 from relevo.model import Endpoint
 
-PRIMARY, REPLICA, STOPPED, SILENT, FULL = ROLES = (None, Failure.STATUS, Failure.REFUSED, Failure.TIMEOUT, Failure.UNAVAILABLE)
+PRIMARY, REPLICA, STOPPED, SILENT, FULL = ROLES = (
+    None,
+    Failure.STATUS,
+    Failure.CONNECTION_REFUSED,
+    Failure.TIMEOUT,
+    Failure.UNAVAILABLE,
+)
 PASSES_BESIDE_WRITER = 3
 """A server that has passed so often, alternating with the writer, was certainly a primary at the same time."""
 

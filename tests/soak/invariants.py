@@ -64,7 +64,7 @@ DELAYED: Final = {Kind.CLIENTS_REFUSED, Kind.CLIENTS_NOT_SERVED}
 
 def kind_of(event: Event) -> Kind:
     """Return the problem kind of an event."""
-    reason = event.structured_reason
+    reason = event.why
     while reason.kind not in set(Kind):
         reason = reason.values[0]
     return Kind(reason.kind)
@@ -94,7 +94,7 @@ def deviations(rig: SoakCluster) -> list[str]:
 
 
 def _of_director(rig: SoakCluster, number: int, snapshot: Snapshot) -> Iterator[str]:
-    expected = {"director", "balancer", "proxy"} if rig.plane == "proxy" else {"director", "balancer"}
+    expected = {"vrrp", "balancer", "proxy"} if rig.plane == "proxy" else {"vrrp", "balancer"}
     answering = {worker.role for worker in snapshot.workers if worker.answered}
     if answering != expected:
         yield f"responding workers: {', '.join(sorted(answering))}"

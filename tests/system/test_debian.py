@@ -33,7 +33,7 @@ def test_service_runs_unprivileged_and_keeps_connections_across_reload_and_upgra
     booted.run("dpkg -i /root/relevo.deb")
     assert booted.run("systemctl is-active relevo", check=False).strip() == "inactive", "installing does not start it"
     booted.run("systemctl start relevo")
-    assert booted.run("ps -o user= -C relevo-director").split() == ["relevo"]
+    assert booted.run("ps -o user= -C relevo-vrrp").split() == ["relevo"]
     wait_until(lambda: "VI_1: MASTER" in status(booted) and " UP " in status(booted), 30, "the service is up")
     client = f"ip netns exec client python3 /root/connections.py hold 10.5.0.100 80 {HELD} /root/over"
     booted.run(f"rm -f /root/over /root/held; systemd-run -q --unit=client -p StandardOutput=truncate:/root/held {client}")

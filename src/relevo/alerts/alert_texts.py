@@ -1,6 +1,6 @@
 """The texts of alerts, for email and webhooks: a subject, one sentence between ``=>`` and ``<=``, and the reason.
 
-Users filter their email by subject, so subjects never change, and those that keepalived also sends match it exactly.
+Users filter their email by subject, so those that keepalived also sends match it exactly.
 ``StoredAlert.reason`` extracts the reason from the body by the prefix of its line.
 """
 
@@ -22,50 +22,6 @@ _BODIES: Final = {
 }
 _ADMIN_CAUSES: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
 """Pseudo check names for changes that an administrator caused (``fsm.pool``), and their wording in an alert."""
-_PROBLEM_SUBJECTS: Final = {
-    "nothing_configured": "has no virtual router, server or route: this node does nothing",
-    "reload_refused": "was refused at the last reload: the former one counts",
-    "former_in_use": "is not in use, and the next reload or restart reads it",
-    "file_faulty": "has errors, and is used in part only",
-    "not_in_force": "is not in force",
-    "process_silent": "does not answer",
-    "process_limited": "does not run as it should",
-    "state_not_kept": "cannot be written: a restart would lose orders and alerts",
-    "state_not_read": "has what the daemon may not read",
-    "orders_lost": "has orders that cannot be read: their servers may be in service",
-    "list_faulty": "has wrong lines",
-    "web_fails": "fails: dashboard, API and metrics may not answer",
-    "flapping": "comes and goes",
-    "tracker_fails": "has a tracker that fails",
-    "two_masters": "may have two masters",
-    "adverts_cut": "has adverts that do not arrive, and beats alone decide",
-    "beats_cut": "runs, but beats fail, and adverts alone decide",
-    "not_fenced": "is lost and not fenced: this node does not take over",
-    "address_taken": "is this node's own address, and another host's too",
-    "router_id_shared": "has the virtual_router_id of another cluster",
-    "bfd_shut_down": "is shut down, and its last verdict counts",
-    "cannot_send": "cannot reach its neighbours",
-    "adverts_flood": "hears a flood of adverts",
-    "clocks_differ": "may soon drop the signed adverts of its peer",
-    "kernel_refuses": "is refused by the kernel",
-    "directors_differ": "has other services than this node",
-    "sync_fails": "fails: a takeover would lose connections",
-    "sync_incomplete": "is not complete: a takeover now would lose connections",
-    "plane_failed": "fails: nothing new is forwarded",
-    "plane_limited": "does not do all that the file asks for",
-    "check_not_run": "cannot run: nobody looks at what it guards",
-    "source_unusable": "gives no usable answer",
-    "everybody_denied": "lets nobody in",
-    "sources_limited": "refuses sources above their limits",
-    "certificate_ends": "must be replaced",
-    "routes_fail": "cannot be told what to announce",
-    "route_unheard": "is announced to nobody",
-    "alerts_stuck": "do not leave",
-    "alerts_lost": "are refused, and lost",
-    "notify_failed": "has a script that failed",
-    "pipe_fails": "gets no events to its reader",
-}
-"""The published email subjects by problem kind. Mail filters match them, so they do not follow ``Kind.sentence``."""
 
 
 class Alert(msgspec.Struct, frozen=True):
@@ -147,14 +103,14 @@ def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
 
 def peer_alert(name: str, up: bool, reason: str) -> Alert:
     if up:
-        return Alert(f"Director {name} - HEARD", _body("The peer is reachable and can take over again", reason))
-    return Alert(f"Director {name} - SILENT", _body("The peer is unreachable and may not take over if this node fails", reason))
+        return Alert(f"Peer {name} - REACHABLE", _body("The peer is reachable and can take over again", reason))
+    return Alert(f"Peer {name} - UNREACHABLE", _body("The peer is unreachable and may not take over if this node fails", reason))
 
 
 def problem_alert(problem: Problem, *, raised: bool) -> Alert:
-    title = f"{problem.subject} {_PROBLEM_SUBJECTS.get(problem.kind, problem.kind.sentence)}"
+    title = f"{problem.subject} {problem.kind.sentence}"
     if not raised:
-        return Alert(f"Problem OVER - {title}", _body(f"Problem cleared: {problem}"))
+        return Alert(f"Problem RESOLVED - {title}", _body(f"Problem cleared: {problem}"))
     steps = "".join(f"\n{step}" for step in (problem.suggested_command, problem.advice) if step)
     reason = f"Reason: {problem.reason}\n" if problem.reason else ""
     return Alert(f"Problem {problem.level.upper()} - {title}", f"=> {problem} <=\n\n{reason}{steps}")

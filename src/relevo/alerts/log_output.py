@@ -35,7 +35,7 @@ _SOCKET: Final = "/dev/log"
 _LOCAL: Final = {str(number): 16 + number for number in range(8)}
 FACILITIES: Final = {"user": 1, "daemon": 3, **{f"local{name}": code for name, code in _LOCAL.items()}, **_LOCAL}
 """The codes of syslog's facilities (RFC 5424 §6.2.1). A bare digit is short for local0 to local7."""
-_KEEPALIVED_TAGS: Final = {"director": "Keepalived_vrrp", "balancer": "Keepalived_healthcheckers"}
+_KEEPALIVED_TAGS: Final = {"vrrp": "Keepalived_vrrp", "balancer": "Keepalived_healthcheckers"}
 """The syslog tags of keepalived's child processes (its vrrp_daemon.c and check_daemon.c). Its parent uses "Keepalived"."""
 MAX_LINE: Final = 4000
 """The longest line in bytes. A write of this size to a pipe is atomic (pipe(7), PIPE_BUF)."""

@@ -9,10 +9,11 @@ import socket
 import struct
 import time
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
+from relevo import __version__
 from relevo.api.schema import RESPONSE_TYPES, RequestRefusal, _Request, changes, response_timeout_s
 from relevo.errors import ControlError, NoResponse, OutcomeUnknown
 from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, is_locked, start_hint
@@ -34,14 +35,28 @@ def send_request(run_dir: Path, request: _Request[A], timeout_s: float | None = 
     """Send a request and return the response. Raise ``ControlError`` if the request is rejected or times out."""
     raw = send_raw(run_dir / SOCKET_NAME, request, timeout_s)
     try:
-        refusal = msgspec.json.decode(raw, type=RequestRefusal)  # any other response decodes as an empty error
-        if refusal.error:
-            raise refusal.as_error()
-        response: A = msgspec.json.decode(raw, type=RESPONSE_TYPES[type(request)])
+        response: A = _decode_response(raw, RESPONSE_TYPES[type(request)])
     except msgspec.MsgspecError as error:
         hint = "the daemon may be running a different release; restart it"
         raise ControlError(f"cannot decode the response from the daemon at {run_dir}: {error}", hint=hint) from error
     return response
+
+
+class _Head(RequestRefusal, frozen=True):
+    """Any response decodes as this. Only a refusal has an error, and only a snapshot has a version."""
+
+    version: str = __version__
+
+
+def _decode_response(raw: bytes, response_type: Any) -> Any:
+    head = msgspec.json.decode(raw, type=_Head)
+    if head.error:
+        raise head.as_error()
+    if head.version != __version__:  # an upgrade has replaced this command, but has not restarted the daemon yet
+        from relevo.migrations.rename import with_current_names
+
+        raw = msgspec.json.encode(with_current_names(msgspec.json.decode(raw), response_type))
+    return msgspec.json.decode(raw, type=response_type)
 
 
 def send_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -> bytes:

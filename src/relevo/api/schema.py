@@ -271,7 +271,7 @@ class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
 
     file: str = ""
     former: bool = False
-    run_checks: bool = msgspec.field(default=False, name="ask_checks")
+    run_checks: bool = False
 
 
 class Stopping(Done, frozen=True):
@@ -465,7 +465,7 @@ class NodeResult(msgspec.Struct, frozen=True):
     """Number of real servers that the node has overridden, counted once for each virtual server."""
     error: str = ""
     """Why the node has not confirmed the override; empty if it has."""
-    write_error: str = msgspec.field(default="", name="not_kept")
+    write_error: str = ""
     """Why the node could not save a persistent override, which applies nevertheless; empty if it could."""
 
     @property
@@ -481,7 +481,7 @@ class ServersSet(msgspec.Struct, frozen=True):
 
     servers: list[ServerOverride] = []
     """One override for each server in the request."""
-    write_error: str = msgspec.field(default="", name="not_kept")
+    write_error: str = ""
     """Why persistent overrides could not be saved; empty if they were. They apply now, and are saved once the disk is
     writable.
     """

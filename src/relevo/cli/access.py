@@ -68,7 +68,7 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
     deny, allow, forget = (list(prefix) if name == action else [] for name in ACTIONS)
     request = schema.Access(deny=deny, allow=allow, forget=forget, limit=limit)
     listings = request_daemon(run_dir, request)
-    if locked_out := listings.everybody_denied:
+    if locked_out := listings.all_clients_denied:
         echo(f"relevo: warning: all {' and '.join(locked_out)} clients are now denied", err=True)
     if as_json:
         echo(json_of(listings))

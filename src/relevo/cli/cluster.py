@@ -51,7 +51,7 @@ def status(as_json: bool, run_dir: str | None) -> None:
     The sections in which a peer differs are named below it. Exit 1 if the nodes differ, or if one is unreachable or could not
     take over.
     """
-    snapshot = request_daemon(run_dir, schema.Status()).require("director")
+    snapshot = request_daemon(run_dir, schema.Status()).require("vrrp")
     nodes = snapshot.balancer.directors
     if not nodes:
         raise ControlError(

@@ -20,7 +20,7 @@ from relevo.cli.endpoint_args import snapshot_for_names
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of, state_text
 from relevo.errors import ControlError
-from relevo.observe.event_history import EVENT_LABELS, Event, EventKind
+from relevo.observe.event_history import Event, EventKind
 from relevo.observe.parse_time import period
 from relevo.observe.resolve_names import SubjectNames
 from relevo.observe.snapshot_filter import event_filter, event_label
@@ -123,5 +123,5 @@ def format_event(event: Event, names: SubjectNames | None = None) -> str:
     """Format an event: time, name, state and reason."""
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
     name = event_label(event, names or SubjectNames())
-    state = state_text(EVENT_LABELS.get(event.state, event.state))
+    state = state_text(event.state)
     return f"{when}  {event.kind:<8}  {name}  {state}" + (f"  {event.reason}" if event.reason else "")

@@ -43,7 +43,7 @@ DERIVED: Final = {
     ("Directors", "addresses"): "directors",
     ("Directors", "key_file"): "directors_key",
     ("Directors", "witnesses"): "witness",
-    ("Directors", "yields_without_proof"): "no_quorum_policy",
+    ("Directors", "yields_without_quorum"): "no_quorum_policy",
     ("Directors", "heartbeat_timeout_s"): "heartbeat_timeout",
     ("Directors", "fence"): "fence_script",
     ("SyncDaemon", "key_file"): "lvs_sync_key",

@@ -98,7 +98,7 @@ def plan_paragraphs(reload: ReloadPlan) -> list[list[str]]:
     consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences]
     paragraphs = list(change_paragraphs(reload.changes, reload.steps))
     for impact, heading in HEADINGS.items():
-        if lines := [f"  {format_subjects(each)}: {each.reason}" for each in consequences if each.impact is impact]:
+        if lines := [f"  {format_subjects(each)}: {each.why}" for each in consequences if each.certainty is impact]:
             paragraphs.append([f"{heading}:", *lines])
     return paragraphs
 
@@ -116,11 +116,11 @@ def _impact(reload: ReloadPlan) -> str:
 
 
 def affects_clients(consequences: Sequence[Consequence]) -> bool:
-    return any(each.impact is Impact.HAPPENS for each in consequences)
+    return any(each.certainty is Impact.HAPPENS for each in consequences)
 
 
 def remaining_impact(consequences: Sequence[Consequence]) -> str:
     """Summarise consequences of which none is known to affect clients."""
-    if unknown := {subject for each in consequences if each.impact is Impact.NOT_KNOWN for subject in each.subjects}:
+    if unknown := {subject for each in consequences if each.certainty is Impact.NOT_KNOWN for subject in each.subjects}:
         return f"Client impact unknown for {pluralise(len(unknown), 'item')}"
     return "No client impact"

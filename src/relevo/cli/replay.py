@@ -147,7 +147,7 @@ def events_of(replay_events: Iterable[ReplayEvent]) -> list[Event]:
 def _event(replay_event: ReplayEvent, number: int) -> Event:
     kind, name, state, reason, server = _describe_event(replay_event)
     event = Event(number=number, at=replay_event.clock, kind=kind, name=name, state=state, reason=str(reason), server=server)
-    return msgspec.structs.replace(event, structured_reason=reason) if isinstance(reason, Reason) else event
+    return msgspec.structs.replace(event, why=reason) if isinstance(reason, Reason) else event
 
 
 def _describe_event(replay_event: ReplayEvent) -> _EventFields:

@@ -30,7 +30,7 @@ from relevo.sim.worst_case import SEVERAL, Cost, WorstCaseReport, not_known
 TIMELINE_LINES: Final = 12
 """Number of timeline lines to show; ``--seed`` shows all."""
 WIDTH: Final = 100
-_PERIODS: Final = {OutageKind.NONE: "without a master", OutageKind.TWO: "with two masters"}
+_PERIODS: Final = {OutageKind.NO_MASTER: "without a master", OutageKind.TWO_MASTERS: "with two masters"}
 
 
 @click.command()

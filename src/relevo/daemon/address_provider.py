@@ -117,8 +117,8 @@ class AddressProviders(Component):
         while (due := machine.deadline()) is not None:
             await asyncio.sleep(due - time.monotonic())
             previous = machine.attachment
-            if machine.expire(due) is Step.ATTACH:
-                result = await self._run(name, machine.provider, Step.ATTACH)
+            if machine.expire(due) is Step.ATTACH_SCRIPT:
+                result = await self._run(name, machine.provider, Step.ATTACH_SCRIPT)
                 machine.receive(AttachEnded(result.reason), time.monotonic())
             else:
                 machine.receive(CheckEnded(*await self.check(name, machine.provider)), time.monotonic())
@@ -144,15 +144,15 @@ class AddressProviders(Component):
 
     async def check(self, name: str, provider: AddressProvider) -> tuple[bool | None, str]:
         """Return whether the provider routes the VIPs to this node; otherwise ``None`` and the reason why that is unknown."""
-        result = await self._run(name, provider, Step.CHECK)
-        if not _is_answer(result, Step.CHECK):
+        result = await self._run(name, provider, Step.CHECK_SCRIPT)
+        if not _is_answer(result, Step.CHECK_SCRIPT):
             return None, result.reason
         self._answers[name] = result.succeeded
         self._publish()
         return result.succeeded, ""
 
     async def _run(self, name: str, provider: AddressProvider, step: Step) -> CommandResult:
-        script = provider.attach_script if step is Step.ATTACH else provider.check_script
+        script = provider.attach_script if step is Step.ATTACH_SCRIPT else provider.check_script
         assert script is not None  # the compiler ignores a block without both
         try:
             command = prepare(script, self.daemon.configuration.global_defs)
@@ -170,7 +170,7 @@ class AddressProviders(Component):
 
 
 def _problem(name: str, machine: AttachmentMachine) -> RaiseProblem | None:
-    errors = {Step.ATTACH: machine.attach_error, Step.CHECK: machine.check_error}
+    errors = {Step.ATTACH_SCRIPT: machine.attach_error, Step.CHECK_SCRIPT: machine.check_error}
     reason = "; ".join(f"{step} {error}" for step, error in errors.items() if error)
     instance = owners(SubjectKind.INSTANCE, name)
     if machine.attachment is Attachment.NOT_ATTACHED:
@@ -187,4 +187,4 @@ def _problem(name: str, machine: AttachmentMachine) -> RaiseProblem | None:
 def _is_answer(result: CommandResult, step: Step) -> bool:
     if result.succeeded:
         return True
-    return step is Step.CHECK and result.outcome is Outcome.EXITED and result.number == _NOT_ATTACHED
+    return step is Step.CHECK_SCRIPT and result.outcome is Outcome.EXITED and result.number == _NOT_ATTACHED

@@ -9,7 +9,7 @@ Every component lives in the supervisor. Some have a worker process, which runs 
     web         dashboard, API, metrics                       clients are disconnected, new ones wait
     proxy       relays connections (``data_plane proxy``)     its connections are lost
     balancer    health checks, programs the data plane        traffic flows; a failed server stays in service
-    director    the VRRP process: VRRP, BFD, VIPs             the VIPs stay; the next worker resumes as master
+    vrrp        the VRRP process: VRRP, BFD, VIPs             the VIPs stay; the next worker resumes as master
     discovery   queries DNS, files and APIs for servers       the discovered servers stay
     bgp         announces routes through BIRD, FRR or ExaBGP  the routes stay, except with ExaBGP
     mail        sends alerts, and exits when idle             the alerts wait

@@ -109,7 +109,7 @@ class ProblemsComponent(Component):
             case RaiseProblem() | ClearProblem():
                 self._publish_at(time.monotonic() + BATCH_S)
             case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
-                self.daemon.history_store.add(EventKind.PROBLEM, kind, EventState.INCIDENT, text)
+                self.daemon.history_store.add(EventKind.PROBLEM, kind, EventState.NOTICE, text)
             case HostReadiness() | CheckedPortsChanged() | AttachmentChanged():
                 self._health_changed.set()
             case Standby() | QuorumChanged() | OverridesChanged() | Observation():
@@ -173,7 +173,7 @@ class ProblemsComponent(Component):
         self._first_seen = dict.fromkeys(present, now) | self._first_seen
         for key, problem in present.items():
             if now - self._first_seen[key] >= MIN_DURATION_S:
-                reason = problem.structured_reason or problem.reason
+                reason = problem.why or problem.reason
                 self.daemon.report(
                     RaiseProblem(*key, reason, problem.level, problem.suggested_command, owners=problem.owners), SNAPSHOT_OWNER
                 )

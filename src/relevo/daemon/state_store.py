@@ -32,7 +32,7 @@ from relevo.wire.damaged_json import is_json
 RETRY_S: Final = 5.0
 MAX_LINES_BYTES: Final = 32 << 20
 """Maximum number of bytes that are read from a file of lines. A larger file is foreign, and must not cost time or memory."""
-_SUBJECT: Final = "state folder"
+_SUBJECT: Final = "state directory"
 _RESOURCE_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """Read errors that do not indicate a damaged file."""
 

@@ -119,7 +119,7 @@ class WorkerComponent(Component, Generic[To]):
         raise NotImplementedError
 
     def process_name(self) -> str:
-        if self.daemon.options.in_place_of_keepalived and self.name in ("director", "balancer"):
+        if self.daemon.options.in_place_of_keepalived and self.name in ("vrrp", "balancer"):
             return "keepalived"  # the name of keepalived's two children: monitoring systems count these processes
         return f"relevo-{self.name}"
 
@@ -320,13 +320,13 @@ class WorkerComponent(Component, Generic[To]):
         self._deaths.append(time.monotonic())
         if len(self._deaths) == MAX_DEATHS and self._deaths[-1] - self._deaths[0] < FLAPPING_S:
             reason = Reason(ReasonKind.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
-            subject, command = f"process {self.name}", "relevo events --kind problem"
+            subject, command = process_label(self.name), "relevo events --kind problem"
             self.report(RaiseProblem(Kind.FLAPPING, subject, reason, suggested_command=command, expires_after_s=FLAPPING_S))
 
     def _give_up(self, reason: str) -> None:
         """Suspend restarts for ``SLOW_RESTART_S``, or until a reload."""
         text = f"{reason}: retrying in {SLOW_RESTART_S:g} s"
-        self.report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, f"process {self.name}", text, self.failure_level))
+        self.report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, process_label(self.name), text, self.failure_level))
         self._given_up = True
         self.on_give_up()
         asyncio.get_running_loop().call_later(SLOW_RESTART_S, self._retry, self.process)
@@ -373,7 +373,7 @@ class WorkerComponent(Component, Generic[To]):
             return {}
         report = await self._request_snapshot() if self.section else None
         if isinstance(report, SnapshotFailed):
-            subject, reason = f"process {self.name}", f"it cannot report its state: {report.error}"
+            subject, reason = process_label(self.name), f"it cannot report its state: {report.error}"
             self.report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, subject, reason, Level.CRITICAL, expires_after_s=FLAPPING_S))
             report = None
         worker = WorkerSnapshot(

@@ -42,8 +42,8 @@ MOVE_S: Final = 30.0
 class Step(enum.StrEnum):
     """A command to run. The values are the keywords."""
 
-    ATTACH = "attach_script"
-    CHECK = "check_script"
+    ATTACH_SCRIPT = "attach_script"
+    CHECK_SCRIPT = "check_script"
 
 
 class State(enum.Enum):
@@ -125,7 +125,7 @@ class AttachmentMachine:
         self._moved_at = now  # when a master has last requested the VIPs, or a backup has found them
         self._quick_until = -math.inf
         self._retry_s = FIRST_RETRY_S
-        self._next = Step.ATTACH if is_master else Step.CHECK
+        self._next = Step.ATTACH_SCRIPT if is_master else Step.CHECK_SCRIPT
         self._due: float | None = now
         if is_master:
             self.state = State.FIRST_REQUEST
@@ -184,7 +184,7 @@ class AttachmentMachine:
     def _verify(self, now: float) -> None:
         """A check also follows a failure: a request may succeed although it times out."""
         self._moved_at = now
-        self._next, self._due = Step.CHECK, now
+        self._next, self._due = Step.CHECK_SCRIPT, now
 
     def _confirm(self, now: float) -> None:
         self.attach_error = ""
@@ -194,10 +194,10 @@ class AttachmentMachine:
         self._check_at_falling_rate(now)
 
     def _retry_attach(self, now: float) -> None:
-        self._retry(Step.ATTACH, now + self._retry_s)
+        self._retry(Step.ATTACH_SCRIPT, now + self._retry_s)
 
     def _retry_check(self, now: float) -> None:
-        self._retry(Step.CHECK, now + max(self._retry_s, FIRST_RETRY_S))
+        self._retry(Step.CHECK_SCRIPT, now + max(self._retry_s, FIRST_RETRY_S))
 
     def _retry(self, step: Step, at: float) -> None:
         self._next, self._due = step, at
@@ -220,7 +220,7 @@ class AttachmentMachine:
     def _check_after(self, pause_s: float, now: float) -> None:
         if now < self._quick_until:
             pause_s = QUICK_CHECK_S
-        self._next, self._due = Step.CHECK, now + min(pause_s, self.provider.interval_s)
+        self._next, self._due = Step.CHECK_SCRIPT, now + min(pause_s, self.provider.interval_s)
 
     def _keep_checks_quick(self, now: float) -> None:
         self._quick_until = now + MOVE_S

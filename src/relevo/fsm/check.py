@@ -53,29 +53,29 @@ class Symbol(enum.StrEnum):
 class Failure(enum.StrEnum):
     """Why a probe failed. The values appear in metrics and status, and must not change."""
 
-    REFUSED = "connection refused"
+    CONNECTION_REFUSED = "connection refused"
     TIMEOUT = "timeout"
     UNREACHABLE = "unreachable"
-    RESET = "connection reset"
+    CONNECTION_RESET = "connection reset"
     TLS = "tls"
-    PROTOCOL = "not http"
+    NOT_HTTP = "not http"
     STATUS = "status"
     DIGEST = "digest"
     REGEX = "regex"
     TOO_LARGE = "too large"
-    REPLY = "wrong reply"
-    SCRIPT = "script failed"
-    FILE = "number in a file"
-    SESSION = "bfd session"
-    AGENT = "agent says"
-    LOGIN = "login failed"
+    WRONG_REPLY = "wrong reply"
+    SCRIPT_FAILED = "script failed"
+    NUMBER_IN_A_FILE = "number in a file"
+    BFD_SESSION = "bfd session"
+    AGENT_SAYS = "agent says"
+    LOGIN_FAILED = "login failed"
     UNAVAILABLE = "unavailable"
     """The server responds, but is full, paused or offline. Its established sessions may still work."""
-    ROLE = "wrong role"
+    WRONG_ROLE = "wrong role"
     RESTARTED = "restarted"
     """The server would pass, but has restarted since the previous probe, and may have lost its data."""
-    QUERY = "query failed"
-    LOCAL = "local error"
+    QUERY_FAILED = "query failed"
+    LOCAL_ERROR = "local error"
     RECOVERING = "recovering"
     """Not the result of a probe: it restores a check that has passed fewer than ``rise`` times."""
 
@@ -119,7 +119,7 @@ class Result(msgspec.Struct, frozen=True):
     run_id: str = ""
     """A value that changes when the server restarts, if a restart must fail the check."""
     lacks_role: bool = False
-    """With ``Failure.ROLE``: whether the server has no role in a working cluster, as a Galera node without quorum."""
+    """With ``Failure.WRONG_ROLE``: whether the server has no role in a working cluster, as a Galera node without quorum."""
     is_desynced: bool = False
     """With ``Failure.UNAVAILABLE``: whether the server would pass, but is behind its cluster (``Cause.DESYNCED``)."""
     may_be_last_node: bool = False
@@ -128,7 +128,7 @@ class Result(msgspec.Struct, frozen=True):
     @classmethod
     def not_run(cls, reason: str) -> Result:
         """Return the result of a probe that this node could not run."""
-        return cls(Failure.LOCAL, reason, local=True, asked=False)
+        return cls(Failure.LOCAL_ERROR, reason, local=True, asked=False)
 
     def as_last_node(self) -> Result:
         """Return the result for a server that no other can replace: a desynced Galera node then passes."""
@@ -173,7 +173,7 @@ UP: Final = State.UP
 RETRYING: Final = State.RETRYING
 DOWN: Final = State.DOWN
 _IN_SERVICE: Final = (UP, RETRYING, UNPROVEN_UP)
-_DEFINITE: Final = (Failure.ROLE, Failure.RESTARTED)
+_DEFINITE: Final = (Failure.WRONG_ROLE, Failure.RESTARTED)
 """Failures that are not retried, because they are no transient faults."""
 
 

@@ -20,7 +20,7 @@ class Log(msgspec.Struct, frozen=True, tag=True):
     severity: Severity = Severity.INFO
 
 
-class ServerChanged(msgspec.Struct, frozen=True, tag="ServerChanged"):
+class ServerChanged(msgspec.Struct, frozen=True, tag=True):
     """A check of a server changed status. ``transition`` is set if the server entered or left service as a result."""
 
     service: str
@@ -33,7 +33,7 @@ class ServerChanged(msgspec.Struct, frozen=True, tag="ServerChanged"):
     """Whether an override keeps the server out of service, regardless of the check."""
 
 
-class StandbyChanged(msgspec.Struct, frozen=True, tag="StandbyChanged"):
+class StandbyChanged(msgspec.Struct, frozen=True, tag=True):
     """A server that is out of service has been found to have another role (``is_standby``), or to have failed instead.
 
     It precedes any ``ServerChanged`` for the same result. ``was_failed`` is set if the server had failed before.
@@ -48,7 +48,7 @@ class StandbyChanged(msgspec.Struct, frozen=True, tag="StandbyChanged"):
     in_maintenance: bool = False
 
 
-class QuorumChanged(msgspec.Struct, frozen=True, tag="QuorumChanged"):
+class QuorumChanged(msgspec.Struct, frozen=True, tag=True):
     """A virtual server gained or lost its quorum; ``weight`` is the live weight."""
 
     service: str
@@ -58,7 +58,7 @@ class QuorumChanged(msgspec.Struct, frozen=True, tag="QuorumChanged"):
     """Whether backup servers receive the clients, so that the service works without quorum."""
 
 
-class FailoverChanged(msgspec.Struct, frozen=True, tag="FailoverChanged"):
+class FailoverChanged(msgspec.Struct, frozen=True, tag=True):
     """The backup servers of a virtual server have taken over, or are no longer used."""
 
     service: str
@@ -66,7 +66,7 @@ class FailoverChanged(msgspec.Struct, frozen=True, tag="FailoverChanged"):
     has_quorum: bool
 
 
-class WriterChanged(msgspec.Struct, frozen=True, tag="WriterChanged"):
+class WriterChanged(msgspec.Struct, frozen=True, tag=True):
     """A ``single_writer`` service has another writer, or none."""
 
     service: str

@@ -48,7 +48,7 @@ _SAMPLING_S: Final = 2 * HEARTBEAT_INTERVAL_S
 """Heartbeats may show an outage one interval too early, and its end one interval too late."""
 
 _USUAL_PRIORITY: Final = 100
-_PROOFS: Final = (Failure.REFUSED, Failure.ROLE, Failure.RESTARTED)
+_PROOFS: Final = (Failure.CONNECTION_REFUSED, Failure.WRONG_ROLE, Failure.RESTARTED)
 
 
 def evidence_of(failure: Failure) -> Evidence:

@@ -31,7 +31,6 @@ from msgspec.structs import replace
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.stored_names import PEER_LIVENESS_FIELDS
 from relevo.model.subject import Subject, SubjectKind
 from relevo.wire.cluster import heartbeat
 from relevo.wire.cluster.heartbeat import HeartbeatMessage, InstanceStatus
@@ -73,13 +72,13 @@ _SAME_RUN_S: Final = 86_400.0
 class Liveness(enum.StrEnum):
     """Whether a peer's heartbeats arrive."""
 
-    ON_TIME = "heard"
+    ON_TIME = "on_time"
     LATE = "late"
     DOUBTED = "doubted"
     LOST = "lost"
 
 
-class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard", rename=PEER_LIVENESS_FIELDS):
+class PeerLiveness(msgspec.Struct, frozen=True, tag=True):
     """The new status of the peer at ``address``. Without heartbeats, the fields keep the values of the last one."""
 
     address: str
@@ -87,7 +86,7 @@ class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard", rename=PEER_LIVENES
     receives_us: bool = False
     """Whether the peer reports that it receives this node's heartbeats; false after late heartbeats have stopped."""
     statuses: tuple[InstanceStatus, ...] = ()
-    unreachable_since: float = msgspec.field(default=0.0, name="silent_since")
+    unreachable_since: float = 0.0
     """When its last heartbeat arrived; set once it is DOUBTED."""
     refused: bool = False
     """Whether its host reports that the daemon's ports are closed."""

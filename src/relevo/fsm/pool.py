@@ -244,7 +244,7 @@ class PoolMachine:
             return False
         if failures == {None}:  # ``rise`` is counting
             return False
-        rejects_logins = bool(failures) and failures <= {None, Failure.UNAVAILABLE, Failure.LOGIN}
+        rejects_logins = bool(failures) and failures <= {None, Failure.UNAVAILABLE, Failure.LOGIN_FAILED}
         if rejects_logins is health.rejects_logins:
             return False
         health.rejects_logins = rejects_logins

@@ -32,15 +32,15 @@ class PreemptionWait(enum.StrEnum):
 
     NOPREEMPT = "nopreempt"
     HANDED_OVER = "handed_over"
-    PLANE = "data_plane"
-    SERVICE = "local_service"
-    SYNC = "connections"
-    DELAY = "preempt_delay"
+    DATA_PLANE = "data_plane"
+    LOCAL_SERVICE = "local_service"
+    CONNECTIONS = "connections"
+    PREEMPT_DELAY = "preempt_delay"
     TRACKER = "tracker"
     CHECKS = "checks"
-    PROVIDER = "address_provider"
-    OUTDATED = "outdated_configuration"
-    OBSTACLE = "cannot_forward"
+    ADDRESS_PROVIDER = "address_provider"
+    OUTDATED_CONFIGURATION = "outdated_configuration"
+    CANNOT_FORWARD = "cannot_forward"
 
 
 class PreemptionDecision(msgspec.Struct, frozen=True):
@@ -107,28 +107,28 @@ class Preemption:
         if self.suppressed:
             return PreemptionWait.HANDED_OVER
         if not self.can_forward:
-            return PreemptionWait.PLANE
+            return PreemptionWait.DATA_PLANE
         if self.service_failing:
-            return PreemptionWait.SERVICE
+            return PreemptionWait.LOCAL_SERVICE
         master_fails = priority < self._highest_priority or priority == PRIORITY_LAST_RESORT
         needs_sync = self.instance.preempt_when_synced_s or (self.instance.has_keyed_sync and not master_fails)
         if needs_sync and self._waits_for_sync(now):
-            return PreemptionWait.SYNC
+            return PreemptionWait.CONNECTIONS
         if self.lower_since is None:  # the delay begins when none of the reasons above applies
             self.lower_since = now
         if now < self.lower_since + self.instance.preempt_delay_s:
-            return PreemptionWait.DELAY
+            return PreemptionWait.PREEMPT_DELAY
         if not master_fails and (reason := self._reason_to_keep_working_master()):
             return reason
         return PreemptionWait.TRACKER if self.pending_tracker else None
 
     def _reason_to_keep_working_master(self) -> PreemptionWait | None:
         if self.is_outdated:
-            return PreemptionWait.OUTDATED
+            return PreemptionWait.OUTDATED_CONFIGURATION
         if self.lacks_provider:
-            return PreemptionWait.PROVIDER
+            return PreemptionWait.ADDRESS_PROVIDER
         if self.has_obstacle:
-            return PreemptionWait.OBSTACLE
+            return PreemptionWait.CANNOT_FORWARD
         if self.awaits_checks:
             return PreemptionWait.CHECKS
         return PreemptionWait.TRACKER if self.refused_tracker or self.may_be_outdated else None
@@ -148,19 +148,19 @@ class Preemption:
     def _message(self, waiting: PreemptionWait, master: str) -> str:
         name, instance = self.instance.name, self.instance
         match waiting:
-            case PreemptionWait.PLANE:
+            case PreemptionWait.DATA_PLANE:
                 return f"({name}) Waiting for the data plane before preempting {master}"
-            case PreemptionWait.SYNC:
+            case PreemptionWait.CONNECTIONS:
                 return f"({name}) Waiting up to {self._sync_limit_s:g} secs for connection sync from {master} before preempting"
             case PreemptionWait.CHECKS:
                 return f"({name}) Waiting for the first health checks to pass before preempting {master}"
-            case PreemptionWait.OUTDATED:
+            case PreemptionWait.OUTDATED_CONFIGURATION:
                 return f"({name}) Not preempting {master}, because its configuration is newer than that of this node"
-            case PreemptionWait.PROVIDER:
+            case PreemptionWait.ADDRESS_PROVIDER:
                 return f"({name}) Waiting for an answer of the provider before preempting {master}"
-            case PreemptionWait.OBSTACLE:
+            case PreemptionWait.CANNOT_FORWARD:
                 return f"({name}) Not preempting {master}, because this node cannot forward the clients of a virtual server"
-            case PreemptionWait.DELAY:
+            case PreemptionWait.PREEMPT_DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
             case PreemptionWait.TRACKER if self.refused_tracker:
                 return f"({name}) Not preempting {master}, because {self.refused_tracker} cannot run"

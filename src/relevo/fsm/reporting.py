@@ -17,6 +17,7 @@ import msgspec
 from relevo.fsm.events import Log
 from relevo.fsm.tracebacks import describe_exception, traceback_lines
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
+from relevo.model.process import process_label
 from relevo.model.reason import Reason
 from relevo.model.subject import Owners
 from relevo.severity import Severity
@@ -48,9 +49,9 @@ class RaiseProblem(msgspec.Struct, frozen=True, tag=True):
 
     kind: Kind
     subject: str
-    reason: Reason | str = msgspec.field(name="why")
+    reason: Reason | str
     level: Level = Level.WARNING
-    suggested_command: str = msgspec.field(default="", name="ask")
+    suggested_command: str = ""
     expires_after_s: float | None = None
     owners: Owners = ()
 
@@ -94,7 +95,7 @@ def set_problems(
 
 def process_limits_report(worker: str, denied: Sequence[str]) -> RaiseProblem | ClearProblem:
     """Raise a problem if the system denied a new worker a priority or a sandbox setting (``denied``); otherwise clear it."""
-    return raise_or_clear(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(denied), suggested_command="relevo doctor")
+    return raise_or_clear(Kind.PROCESS_LIMITED, process_label(worker), "; ".join(denied), suggested_command="relevo doctor")
 
 
 def internal_error(operation: str, error: BaseException | str) -> Incident:

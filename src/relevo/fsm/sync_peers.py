@@ -170,7 +170,7 @@ class SyncPeers:
             if message.sequence <= self._past_sessions.get(message.session, 0):
                 return [Refused(PeerRefusal.REPLAYED)]
             if len(self.peers) >= MAX_PEERS and not self._evict_unverified():
-                return [Refused(PeerRefusal.TOO_MANY)]
+                return [Refused(PeerRefusal.TOO_MANY_PEERS)]
             peer = self.peers[message.session] = Peer(message.session, received.source, now)
             peer.highest_sequence = self._past_sessions.pop(message.session, 0)
             peer.replay_bits = _ALL_RECEIVED  # reject every message from before the session was removed

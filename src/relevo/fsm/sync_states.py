@@ -46,7 +46,7 @@ class PeerRefusal(enum.StrEnum):
     UNVERIFIED = "unverified"
     REPLAYED = "replayed"
     SYNC_ID = "sync_id"
-    TOO_MANY = "too_many_peers"
+    TOO_MANY_PEERS = "too_many_peers"
 
 
 # -- inputs -----------------------------------------------------------------------------------------------------------

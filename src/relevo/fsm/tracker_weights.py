@@ -42,8 +42,8 @@ _FAULTS: Final = {
     TrackerKind.INTERFACE: (FaultKind.INTERFACE_DOWN, FaultKind.INTERFACE_UP),
     TrackerKind.SCRIPT: (FaultKind.SCRIPT_FAILED, FaultKind.SCRIPT_SUCCEEDED),
     TrackerKind.PROCESS: (FaultKind.PROCESS_MISSING, FaultKind.PROCESS_RUNNING),
-    TrackerKind.BFD: (FaultKind.SESSION_DOWN, FaultKind.SESSION_UP),
-    TrackerKind.SERVICE: (FaultKind.SERVICE_DOWN, FaultKind.SERVICE_UP),
+    TrackerKind.BFD: (FaultKind.BFD_DOWN, FaultKind.BFD_UP),
+    TrackerKind.VIRTUAL_SERVER: (FaultKind.VIRTUAL_SERVER_DOWN, FaultKind.VIRTUAL_SERVER_UP),
 }
 """The faults of a tracker that is down, and of a reversed tracker that is up."""
 

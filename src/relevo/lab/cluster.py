@@ -229,7 +229,7 @@ class Cluster(Processes):
         return send_request(self.run_dir(director), schema.Status(), REPLY_TIMEOUT_S)
 
     def worker_pid(self, director: Host, role: str) -> int:
-        """Return the PID of the worker ``role``: director (the VRRP process), balancer or proxy."""
+        """Return the PID of the worker ``role``: vrrp, balancer or proxy."""
         return next(worker.pid for worker in self.snapshot(director).workers if worker.role == role)
 
     def run_dir(self, director: Host) -> Path:

@@ -1,4 +1,4 @@
-"""Derives the lab's IPv4 networks, and the director interface that connects to each, from the configuration files.
+"""Derives the lab's IPv4 networks, and the node interface that connects to each, from the configuration files.
 
 A file names interfaces and addresses, but does not describe the cabling. The first rule that applies to an address decides:
 
@@ -93,7 +93,7 @@ def peer_addresses(model: Configuration) -> list[str]:
     """Return the addresses of directors that a file lists for heartbeats, connection sync and unicast adverts."""
     addresses = [*model.directors.addresses, *remote_addresses(model)]
     if ipv6 := [address for address in addresses if not is_ipv4(address)]:
-        raise LabError(f"the lab supports only IPv4 between the directors, but one has the address {ipv6[0]}")
+        raise LabError(f"the lab supports only IPv4 between the nodes, but one has the address {ipv6[0]}")
     return addresses
 
 
@@ -120,7 +120,7 @@ def _bound_addresses(model: Configuration) -> Iterator[tuple[str, str, int]]:
 
 
 def _named_interfaces(model: Configuration) -> list[str]:
-    """Return the interfaces that a director must have, without those that the kernel or the daemon creates."""
+    """Return the interfaces that a node must have, without those that the kernel or the daemon creates."""
     instances, sync = model.vrrp_instances, model.global_defs.lvs_sync_daemon
     names = [interface for interface, _, _ in _bound_addresses(model)]
     names += [tracked.name for each in instances for tracked in each.tracked if tracked.kind is TrackerKind.INTERFACE]

@@ -2,10 +2,10 @@
 
 The hosts are on the networks that ``networks`` derives:
 
-    director-1, director-2     one per file, on every network, each with an inbox; a director may also be a real server
+    director-1, director-2     one per file, on every network, each with an inbox; a node may also be a real server
     web-4, mail-6, sorry-2     named after their role and the last octet of their address
     client                     has a whole subnet of addresses; is on the networks of the services and of DR servers
-    router                     between the client and the directors, if they announce their VIPs with BGP
+    router                     between the client and the nodes, if they announce their VIPs with BGP
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from relevo.model.checks import HttpCheck, TcpCheck
 
 SMTP_PORTS: Final = (25, 465, 587)
 INBOX_PORTS: Final = range(2525, 2535)
-"""Alternative inbox ports for a director that is also a real server on the port of ``smtp_server``."""
+"""Alternative inbox ports for a node that is also a real server on the port of ``smtp_server``."""
 PORT_SHIFT: Final = 8000
 """Added to ports below 1024 if the lab is not allowed to bind them."""
 CLIENTS: Final = IPv4Network("10.77.0.0/16")
@@ -60,7 +60,7 @@ class Host(msgspec.Struct):
     config_id: str | None = None
     configuration: Configuration | None = None
     text: str = ""
-    """The sanitised configuration that a director runs instead of its file, if set."""
+    """The sanitised configuration that a node runs instead of its file, if set."""
     return_gateway: str = ""
     """The gateway of a NAT server to the clients, or of a FULLNAT server to a source address in another network."""
     vips: list[str] = []
@@ -68,9 +68,9 @@ class Host(msgspec.Struct):
     other_links: list[Link] = []
     """The host's addresses other than ``address``, usually on further networks."""
     preset_addresses: list[str] = []
-    """For a director: service and FULLNAT source addresses that the daemon does not add, but expects on the host."""
+    """For a node: service and FULLNAT source addresses that the daemon does not add, but expects on the host."""
     missing_keys: frozenset[str] = frozenset()
-    """For a director: the key files that cannot be read on this host, which a generated key replaces."""
+    """For a node: the key files that cannot be read on this host, which a generated key replaces."""
 
     @property
     def links(self) -> list[Link]:
@@ -91,7 +91,7 @@ class Host(msgspec.Struct):
 
 
 class Topology(msgspec.Struct):
-    """All lab hosts. ``lan`` connects the client to the directors, through a ``router`` if they announce VIPs with BGP."""
+    """All lab hosts. ``lan`` connects the client to the nodes, through a ``router`` if they announce VIPs with BGP."""
 
     lan: IPv4Network
     directors: list[Host]
@@ -138,7 +138,7 @@ class _AddressPool:
             if (address := str(network[index])) not in self._used:
                 self._used.add(address)
                 return address
-        raise LabError(f"cannot plan the lab's networks: {network} has too few free addresses for the directors and the client")
+        raise LabError(f"cannot plan the lab's networks: {network} has too few free addresses for the nodes and the client")
 
 
 def plan_topology(files: list[tuple[str, Configuration]]) -> Topology:
@@ -296,7 +296,7 @@ def _forwarding_by_server(service: VirtualServer) -> list[tuple[str, Forwarding]
 
 
 def _add_inbox(director: Host) -> None:
-    """Give a director that sends emails its own inbox, regardless of its ``smtp_server``.
+    """Give a node that sends emails its own inbox, regardless of its ``smtp_server``.
 
     The configured server may be a host name, a remote host, or a real server that the drill stops just when emails are due.
     """
@@ -333,7 +333,7 @@ def _prepare_servers(topology: Topology, service: VirtualServer) -> None:
 
 
 def _needs_gateway(topology: Topology, service: VirtualServer, server: str, forwarding: Forwarding) -> bool:
-    """Whether a server's replies reach the director only by a route: with NAT, or with a FULLNAT source in another network."""
+    """Whether a server's replies reach the node only by a route: with NAT, or with a FULLNAT source in another network."""
     if forwarding is Forwarding.FULLNAT:
         sources = filter(is_ipv4, service.local_addresses)
         return any(IPv4Address(source) not in topology.network_of(server) for source in sources)

@@ -47,7 +47,7 @@ class AccessListSummary(msgspec.Struct, frozen=True, kw_only=True):
     """Number of allowed prefixes."""
     first: tuple[AccessEntry, ...] = ()
     """Entries with the highest packet counts, up to the requested limit."""
-    everybody_denied: tuple[str, ...] = ()
+    all_clients_denied: tuple[str, ...] = ()
     """IP versions (``IPv4``, ``IPv6``) for which all clients are denied."""
     widened: dict[str, str] = {}
     """Prefixes in the request that had host bits set, each mapped to the network that was used."""

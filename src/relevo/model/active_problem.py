@@ -17,7 +17,7 @@ from __future__ import annotations
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from relevo.model.problem_kinds import SUBJECT_LABELS, Kind, Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.subject import Owners
 
@@ -33,11 +33,11 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """Affected object, such as a VRRP instance, virtual server, file or keyword."""
     reason: str = ""
     """Human-readable cause of the problem."""
-    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
+    why: Reason | UnsetType = UNSET
     """Machine-readable form of ``reason``."""
     since_at: float | None = None
     """When the problem started; ``None`` if unknown."""
-    suggested_command: str = msgspec.field(default="", name="ask")
+    suggested_command: str = ""
     """Command that shows more detail."""
     advice: str = ""
     """Suggested remedy; may be empty."""
@@ -52,21 +52,21 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         level: Level,
         kind: Kind,
         subject: str,
-        structured_reason: Reason | str | None = None,
+        why: Reason | str | None = None,
         *,
         since_at: float | None = None,
         suggested_command: str = "",
         owners: Owners = (),
     ) -> Problem:
         """Create a problem with both forms of its reason. A string is wrapped as free text."""
-        value = text_reason(structured_reason) if isinstance(structured_reason, str) else structured_reason or UNSET
-        reason = str(structured_reason or "")
+        value = text_reason(why) if isinstance(why, str) else why or UNSET
+        reason = str(why or "")
         return cls(
             level=level,
             kind=kind,
             subject=subject,
             reason=reason,
-            structured_reason=value,
+            why=value,
             since_at=since_at,
             suggested_command=suggested_command,
             advice=kind.advice,
@@ -78,22 +78,17 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         return (self.subject, *self.others)
 
     @property
-    def label(self) -> str:
-        """The subject as text output shows it."""
-        return SUBJECT_LABELS.get(self.subject, self.subject)
-
-    @property
     def predicate(self) -> Reason:
         """The description that follows the subject: the kind, the number of subjects affected, and the reason."""
         description = Reason(self.kind.value)
         if self.others:
             description = Reason(ReasonKind.IN_ALL, (description, str(len(self.subjects))))
-        return Reason(ReasonKind.OF, (description, self.structured_reason or self.reason)) if self.reason else description
+        return Reason(ReasonKind.OF, (description, self.why or self.reason)) if self.reason else description
 
     @property
     def sentence(self) -> Reason:
         """The full description, including the subject."""
-        return Reason(ReasonKind.SUBJECT, (self.label, self.predicate))
+        return Reason(ReasonKind.SUBJECT, (self.subject, self.predicate))
 
     def __str__(self) -> str:
         return str(self.sentence)

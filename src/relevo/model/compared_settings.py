@@ -33,12 +33,12 @@ class Section(enum.StrEnum):
 
     DIRECTORS = "directors"
     KEYS = "keys"
-    GLOBAL = "global_defs"
-    SYNC = "lvs_sync_daemon"
-    INSTANCES = "vrrp_instance"
-    VIPS = "virtual_ipaddress"
-    SERVICES = "virtual_server"
-    SERVERS = "real_server"
+    GLOBAL_DEFS = "global_defs"
+    LVS_SYNC_DAEMON = "lvs_sync_daemon"
+    VRRP_INSTANCE = "vrrp_instance"
+    VIRTUAL_IPADDRESS = "virtual_ipaddress"
+    VIRTUAL_SERVER = "virtual_server"
+    REAL_SERVER = "real_server"
     CHECKS = "checks"
     BGP = "bgp"
     OVERRIDES = "overrides"
@@ -127,9 +127,9 @@ class _Extractor:
         }
         if not settings.extensions:
             balancing["extensions"] = False
-        yield ComparedBlock(Section.GLOBAL, "", path, balancing)
+        yield ComparedBlock(Section.GLOBAL_DEFS, "", path, balancing)
         if daemon := peer_compatibility.resolved_sync_daemon(configuration):
-            yield ComparedBlock(Section.SYNC, "", path, _shared_values(peer_compatibility.SYNC_SETTINGS, daemon))
+            yield ComparedBlock(Section.LVS_SYNC_DAEMON, "", path, _shared_values(peer_compatibility.SYNC_SETTINGS, daemon))
         if configuration.bgp is not None:
             routes = {each.route.prefix: (sorted(each.services), each.any_service) for each in configuration.bgp.announcements}
             yield ComparedBlock(Section.BGP, "", ("bgp",), routes)
@@ -149,10 +149,10 @@ class _Extractor:
             "track_process": sorted(each.name for each in instance.tracked if each.kind is TrackerKind.PROCESS),
             "vrrp_sync_group": self._group_router_ids[instance.name],
         }
-        yield ComparedBlock(Section.INSTANCES, identity, path, settings)
+        yield ComparedBlock(Section.VRRP_INSTANCE, identity, path, settings)
         addresses = {str(vip): "advertised" for vip in instance.addresses}
         addresses |= {str(vip): "excluded" for vip in instance.excluded_addresses}
-        yield ComparedBlock(Section.VIPS, identity, path, addresses)
+        yield ComparedBlock(Section.VIRTUAL_IPADDRESS, identity, path, addresses)
 
     def service_blocks(self, service: VirtualServer) -> Iterator[ComparedBlock]:
         identity, path = service.identity, ("virtual_server", service.name)
@@ -160,7 +160,7 @@ class _Extractor:
         settings["scheduler_flags"] = sorted(service.scheduler_flags)
         if service.sorry_server is not None and service.sorry_server.address in self._node_addresses:
             settings["sorry_server"] = service.sorry_server.port  # each node may be its own sorry server
-        yield ComparedBlock(Section.SERVICES, identity, path, settings)
+        yield ComparedBlock(Section.VIRTUAL_SERVER, identity, path, settings)
         servers, checks = {}, {}
         for server in service.possible_servers:
             if server.source:  # each node discovers a server at a different time
@@ -168,7 +168,7 @@ class _Extractor:
             name = str(server.endpoint)
             servers[name] = self._fields(server)
             checks[name] = sorted(((check.__struct_config__.tag, self._fields(check)) for check in server.checks), key=encoded)
-        yield ComparedBlock(Section.SERVERS, identity, path, servers)
+        yield ComparedBlock(Section.REAL_SERVER, identity, path, servers)
         yield ComparedBlock(Section.CHECKS, identity, path, checks)
 
     def _fields(self, value: msgspec.Struct) -> dict[str, Any]:

@@ -129,7 +129,7 @@ class Directors(msgspec.Struct, frozen=True):
     addresses: tuple[str, ...] = ()
     key_file: str = ""
     witnesses: tuple[str, ...] = ()
-    yields_without_proof: bool = False
+    yields_without_quorum: bool = False
     fence: Script | None = None
     heartbeat_timeout_s: float | None = None
     """``None`` for the default, and 0 for ``off``."""

@@ -251,11 +251,11 @@ DIRECTORS_SETTINGS: Final[tuple[SharedSetting[Directors], ...]] = (
     ),
     SharedSetting(
         "no_quorum_policy",
-        lambda directors: directors.yields_without_proof,
+        lambda directors: directors.yields_without_quorum,
         "a network partition may cause split brain",
         "warning",
         hidden=True,
-        fields="yields_without_proof",
+        fields="yields_without_quorum",
     ),
     SharedSetting("fence_script", fields="fence"),  # each node's command may name the other node
 )

@@ -1,4 +1,4 @@
-"""The catalogue of problem and incident kinds. Their values are a stable interface: none is removed or changes its meaning.
+"""The catalogue of problem and incident kinds. Their values are public names, and equal the names of the members.
 
 A ``Kind`` identifies a lasting problem (``model.active_problem``), an ``IncidentKind`` a one-off incident. Every warning is one
 or the other: ``python -m tests.list_warning_sites`` lists all code that logs a warning, and a test fails if one is unclassified.
@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import enum
 from typing import Final
-
-from relevo.model.stored_names import HEARTBEAT_CHANNEL_SUBJECT
 
 
 class Level(enum.StrEnum):
@@ -42,10 +40,10 @@ class Kind(enum.StrEnum):
     NOTHING_CONFIGURED = "nothing_configured", "defines no VRRP instance, virtual server or BGP route; this node is idle"
     """The configuration file is empty, or all of its blocks were ignored. Run ``relevo check``, and verify the path of the file
     and its includes."""
-    RELOAD_REJECTED = "reload_refused", "was rejected at the last reload; the previous configuration is still active"
+    RELOAD_REJECTED = "reload_rejected", "was rejected at the last reload; the previous configuration is still active"
     """The configuration file could not be read or has a new error. Run ``relevo check``, fix the file and reload."""
     ROLLED_BACK = (
-        "former_in_use",
+        "rolled_back",
         "is not the active configuration, but the next reload or restart will load it",
         "fix the file and reload",
     )
@@ -57,12 +55,12 @@ class Kind(enum.StrEnum):
     )
     """A reload rejected the file, or a verified reload rolled it back or was interrupted. A restart loads the file again once it
     has changed. ``relevo reload --force`` applies it without verification."""
-    CONFIG_ERRORS = "file_faulty", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
+    CONFIG_ERRORS = "config_errors", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
     """The configuration file has a non-fatal error, such as a value that is out of range."""
-    NOT_IN_EFFECT = "not_in_force", "is not in effect", "fix the cause and reload"
+    NOT_IN_EFFECT = "not_in_effect", "is not in effect", "fix the cause and reload"
     """A configured setting could not be applied, usually because of a missing file, privilege or kernel feature."""
     PROCESS_UNRESPONSIVE = (
-        "process_silent",
+        "process_unresponsive",
         "is not responding",
         "check the log for the cause; the daemon restarts a process that stays unresponsive",
     )
@@ -84,7 +82,7 @@ class Kind(enum.StrEnum):
     """One source of the status has failed, so its problems are unknown. The other sources are not affected. Fix the cause that
     the problem names, or report it as a bug."""
     STATE_NOT_SAVED = (
-        "state_not_kept",
+        "state_not_saved",
         "cannot be written; overrides and queued alerts would be lost on restart",
         "free disk space or fix the permissions",
     )
@@ -96,12 +94,12 @@ class Kind(enum.StrEnum):
     )
     """A file in the state directory was damaged and is kept with the suffix ``.damaged``, or files belong to another user."""
     OVERRIDES_LOST = (
-        "orders_lost",
+        "overrides_lost",
         "contains unreadable drain/maint overrides; those servers may be receiving traffic",
         "repeat the relevo server commands; any such command clears this warning",
     )
     """The file of saved server overrides is corrupt or was written by a newer release."""
-    ACCESS_LIST_ERRORS = "list_faulty", "contains invalid lines", "fix the list and reload"
+    ACCESS_LIST_ERRORS = "access_list_errors", "contains invalid lines", "fix the list and reload"
     """A line in ``allow_file`` or ``deny_file`` is not a valid address or prefix."""
     WEB_FAILS = "web_fails", "has an error; the dashboard, API and metrics may be unavailable", "fix the error and reload"
     """The listen address of the ``web`` block is unavailable, or a file that the block refers to cannot be read."""
@@ -175,14 +173,14 @@ class Kind(enum.StrEnum):
     )
     """A firewall or switch drops VRRP adverts, the VRRP settings of the nodes differ, or another host uses the VIP."""
     ADVERTS_BLOCKED = (
-        "adverts_cut",
+        "adverts_blocked",
         "is losing VRRP adverts, although heartbeats arrive",
         "allow VRRP (IP protocol 112) between the nodes, or repair the network",
     )
     """A firewall or switch drops VRRP adverts between the nodes, or the client network is partitioned. The warning can also
     appear briefly when a link recovers, because heartbeats resume before adverts."""
     HEARTBEATS_BLOCKED = (
-        "beats_cut",
+        "heartbeats_blocked",
         "is running, but heartbeats are failing; failover relies on VRRP adverts only",
         "allow UDP port 8850 between the nodes",
     )
@@ -200,7 +198,7 @@ class Kind(enum.StrEnum):
     )
     """The ``witness`` is mistyped, down or unreachable. With ``fence_script`` and no ``witness``, this is the default gateway."""
     ADDRESS_CONFLICT = (
-        "address_taken",
+        "address_conflict",
         "is assigned to both this node and another host (address conflict)",
         "change the address of one of the two hosts",
     )
@@ -235,13 +233,13 @@ class Kind(enum.StrEnum):
         "synchronise both clocks with NTP",
     )
     """The clocks of two nodes differ by more than half of the time window of ``auth_hmac``."""
-    KERNEL_REJECTED = "kernel_refuses", "was rejected by the kernel", "fix the cause; the operation is retried automatically"
+    KERNEL_REJECTED = "kernel_rejected", "was rejected by the kernel", "fix the cause; the operation is retried automatically"
     """The kernel rejected an address, route, rule, interface setting or socket, for example because a gateway is unreachable."""
     DIRECTORS_DIFFER = "directors_differ", "has different settings from this node"
     """A change was applied on only some of the nodes; the reason names the sections. Compare the files with ``relevo pair``, and
     reload the corrected ones. For ``overrides``, repeat the ``relevo server`` command with ``--all-nodes``. For ``access``, copy
     ``deny_file`` and ``allow_file`` to every node, and reload."""
-    PEER_UNREACHABLE = "director_silent", "is unreachable and may not take over if this node fails"
+    PEER_UNREACHABLE = "peer_unreachable", "is unreachable and may not take over if this node fails"
     """A peer listed in ``directors`` is down, is isolated from this node, or uses a different key. Check that Relevo is running
     on the peer and that the nodes can reach each other."""
     PEER_CRITICAL = "peer_critical", "has a critical problem"
@@ -318,7 +316,7 @@ class Kind(enum.StrEnum):
     )
     """A ``discover`` source is unreachable, or its response is invalid or would remove too many servers at once."""
     ALL_CLIENTS_DENIED = (
-        "everybody_denied",
+        "all_clients_denied",
         "is blocking all clients",
         "remove the entry with relevo access forget, or fix the deny_file",
     )
@@ -329,7 +327,7 @@ class Kind(enum.StrEnum):
     SOURCES_LIMITED = "sources_limited", "is rejecting clients that exceed their connection limits"
     """A client exceeds ``src_conn_rate`` or ``src_conn_cur``. If the client is legitimate, raise the limit or exempt it with
     ``relevo access allow``."""
-    CERTIFICATE_EXPIRY = "certificate_ends", "must be replaced"
+    CERTIFICATE_EXPIRY = "certificate_expiry", "must be replaced"
     """A TLS certificate of this node or of a checked server has expired, expires soon or is not valid yet. Renew the certificate;
     if it is not valid yet, check the clock."""
     # -- BGP routes
@@ -339,7 +337,7 @@ class Kind(enum.StrEnum):
         "check that the routing daemon is running and that its control socket path is correct",
     )
     """The routing daemon (BIRD, FRR or ExaBGP) is not running, its control socket is inaccessible, or it rejects the routes."""
-    ROUTE_NOT_ANNOUNCED = "route_unheard", "is not announced to any BGP neighbour"
+    ROUTE_NOT_ANNOUNCED = "route_not_announced", "is not announced to any BGP neighbour"
     """No BGP session exports the route, or it is withheld because it flaps or because this node's virtual servers differ from its
     peers'. Run ``relevo explain`` on the prefix, and check the BGP sessions and export filters."""
     # -- alerts and notifications
@@ -356,7 +354,7 @@ class Kind(enum.StrEnum):
     """A notify script could not be started, exited with a non-zero status or timed out."""
     LOG_INCOMPLETE = "log_incomplete", "is losing lines", "check the destination of connection_log"
     """The connection log cannot be written, or connections end faster than they can be logged. Forwarding is not affected."""
-    FIFO_FAILS = "pipe_fails", "is not delivering events to its reader", "fix the FIFO or the program that reads it"
+    FIFO_FAILS = "fifo_fails", "is not delivering events to its reader", "fix the FIFO or the program that reads it"
     """A notify FIFO cannot be opened, or the program that reads the FIFO or the log has exited or stopped reading."""
 
 
@@ -382,19 +380,6 @@ MAILS: Final = "mails"
 WEBHOOK_ALERTS: Final = "webhook alerts"
 """Subjects of problems with the two alert channels."""
 
-SUBJECT_LABELS: Final = {
-    "state folder": "state directory",
-    "synchronisation": "connection sync",
-    "process director": "VRRP process",
-    HEARTBEAT_CHANNEL_SUBJECT: "heartbeat channel",
-    "the way back": "configuration rollback",
-    "the watch for rivals": "address conflict detection",
-    "the watch for peers": "unicast peer monitoring",
-    "the socket of BFD": "BFD socket",
-    "more than can be kept": "further problems of this kind",
-}
-"""The names that text output shows for some problem subjects. JSON and metric labels keep the subject, which programs match."""
-
 
 def mails_to(recipient: str) -> str:
     """Return the subject of a problem with one email recipient."""
@@ -412,10 +397,10 @@ class IncidentKind(enum.StrEnum):
         return member
 
     WORKER_DIED = "worker_died", "the worker is restarted; a failed restart or repeated crashes raise a problem"
-    INTERNAL_ERROR = "own_fault", "a bug in Relevo caused one message or request to fail; the next one is processed"
-    RESTORED = "set_right", "another program changed something that this node manages, and it was restored"
-    IGNORED = "left_out", "an invalid packet, line or value was ignored; the previous state still applies"
-    CONTINUED = "gone_on", "an operation was late or did not complete, and the node continued without it"
+    INTERNAL_ERROR = "internal_error", "a bug in Relevo caused one message or request to fail; the next one is processed"
+    RESTORED = "restored", "another program changed something that this node manages, and it was restored"
+    IGNORED = "ignored", "an invalid packet, line or value was ignored; the previous state still applies"
+    CONTINUED = "continued", "an operation was late or did not complete, and the node continued without it"
     NOT_WRITTEN = "not_written", "one attempt to write or remove a file failed; the node does not depend on the file"
     LOST = "lost", "log lines or alerts were dropped and cannot be recovered"
     AT_STOP = "at_stop", "the daemon is shutting down, so no problem can stay raised"

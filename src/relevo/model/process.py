@@ -42,7 +42,7 @@ class Processes(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     instance: str = ""
     use_pid_dir: bool = False
-    vrrp: ProcessSettings = msgspec.field(default=ProcessSettings(), name="director")
+    vrrp: ProcessSettings = ProcessSettings()
     balancer: ProcessSettings = ProcessSettings()
     umask: int | None = None
     net_namespace: str = ""
@@ -101,5 +101,5 @@ class NotifyFifos(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def process_label(name: str) -> str:
-    """Return the name of a worker in messages. The role "director" is the VRRP process."""
-    return "VRRP process" if name == "director" else f"{name} process"
+    """Return the name of a worker in messages."""
+    return "VRRP process" if name == "vrrp" else f"{name} process"

@@ -5,8 +5,8 @@
 
 Programs read the kind and the values. The text is rendered at display time, in the reader's language.
 
-Status and events contain both the structured form (``structured_reason``, in JSON ``why``) and the English text (``reason``),
-for clients that read only the text. The structured form may be missing, so display code uses ``structured_reason or reason``.
+Status and events contain both the structured form (``why``) and the English text (``reason``),
+for clients that read only the text. The structured form may be missing, so display code uses ``why or reason``.
 
 A new reason needs a member here and a translation in ``web/locale``. Tests detect a missing one.
 """
@@ -45,18 +45,13 @@ class ReasonKind(enum.StrEnum):
     NO_ADVERT = "no_advert", "elected after {} without an advert from another master"
     PEERS_GAVE_UP = "peers_gave_up", "elected at once, because no peer can serve the VIPs"
     FAILOVER_UNDONE = "failover_undone", "took the VIPs back, because the provider did not move them"
-    MASTER_TIMED_OUT = "master_silent", "master {} timed out after {}: {}"
-    MASTER_STEPPED_DOWN = "master_gave_up", "master {} stepped down: {}"
+    MASTER_TIMED_OUT = "master_timed_out", "master {} timed out after {}: {}"
+    MASTER_STEPPED_DOWN = "master_stepped_down", "master {} stepped down: {}"
     """The last value of MASTER_TIMED_OUT and MASTER_STEPPED_DOWN is the best known cause (``observe.failover_cause``)."""
     MASTER_LOWER = "master_lower", "preempted {} (lower priority {})"
     MASTER_HIGHER = "master_higher", "preempted by {} (priority {})"
     RELEASED_TO = "released_to", "released the VIPs to {}: {}"
     LOST_ELECTION = "lost_election", "stepped down after a split brain, in favour of {} (priority {})"
-    # The next four occur only in the events and hellos of older releases.
-    BETTER_CONNECTIVITY = "reaches_more", "{} has better connectivity to the client network"
-    WORSE_CONNECTIVITY = "reaches_less", "{} is unreachable on the VRRP link and has worse connectivity to the client network"
-    CONNECTIVITY_UNKNOWN = "no_side_known", "{} is unreachable on the VRRP link and may have lost the client network"
-    ONE_WAY_MASTER = "deaf_master", "{} is master but receives nothing from this node (one-way connectivity)"
     STALLED = "stalled", "the VRRP process stalled for {} and another node took over"
     HANDED_OVER = "handed_over", "planned failover to {}"
     HANDED_OVER_TO_BY = "handed_over_to_by", "planned failover to {} requested by {}"
@@ -89,34 +84,34 @@ class ReasonKind(enum.StrEnum):
     FILE_MISSING = "file_missing", "{} does not exist"
     PROCESSES_FOUND = "processes_found", "processes named {}: {} running, {} required"
     # -- why the previous master was lost, as observed by this node
-    STEP_DOWN_CAUSE_UNKNOWN = "gave_up_untold", "planned failover, FAULT state, or its daemon stopped or crashed"
-    TIMEOUT_CAUSE_UNKNOWN = "silent_untold", "crash or network partition"
-    HOST_DOWN = "host_gone", "its host is also unreachable (host down or network partition)"
-    HOST_UP = "host_there", "its host is reachable (daemon crashed or adverts filtered)"
-    DAEMON_DOWN = "daemon_gone", "its host reports that no VRRP daemon is running"
-    DAEMON_UP = "daemon_there", "its daemon kept running, but its adverts did not arrive"
-    WAS_PARTITIONED = "was_cut_off", "it is reachable again and did not restart (network partition or host pause)"
+    STEP_DOWN_CAUSE_UNKNOWN = "step_down_cause_unknown", "planned failover, FAULT state, or its daemon stopped or crashed"
+    TIMEOUT_CAUSE_UNKNOWN = "timeout_cause_unknown", "crash or network partition"
+    HOST_DOWN = "host_down", "its host is also unreachable (host down or network partition)"
+    HOST_UP = "host_up", "its host is reachable (daemon crashed or adverts filtered)"
+    DAEMON_DOWN = "daemon_down", "its host reports that no VRRP daemon is running"
+    DAEMON_UP = "daemon_up", "its daemon kept running, but its adverts did not arrive"
+    WAS_PARTITIONED = "was_partitioned", "it is reachable again and did not restart (network partition or host pause)"
     # -- why the previous master was lost, as reported by that node
     HANDED_OVER_BY = "handed_over_by", "planned failover requested by {}"
     STOPPED_BY = "stopped_by", "stopped by {}"
     SIGNAL = "signal", "signal {}"
     FAULTED = "faulted", "it entered FAULT state: {}"
     DAEMON_DIED = "daemon_died", "its daemon crashed or was killed"
-    HOST_CRASHED = "machine_died", "its host went down without a clean shutdown"
+    HOST_CRASHED = "host_crashed", "its host went down without a clean shutdown"
     # -- why adverts do not reach a unicast peer
-    NO_VRRP_DAEMON = "no_program", "no VRRP daemon is running on the peer"
+    NO_VRRP_DAEMON = "no_vrrp_daemon", "no VRRP daemon is running on the peer"
     PROHIBITED = "prohibited", "a firewall rejects the adverts, so the peer may also be master"
-    HOST_UNREACHABLE = "host_silent", "host unreachable"
+    HOST_UNREACHABLE = "host_unreachable", "host unreachable"
     # -- loss of adverts or heartbeats between nodes
     ADVERTS_MISSING = "adverts_missing", "no adverts received from master {}"
-    ADVERTS_NOT_DELIVERED = "adverts_not_taken", "{} receives no adverts from this node"
+    ADVERTS_NOT_DELIVERED = "adverts_not_delivered", "{} receives no adverts from this node"
     BOTH_SERVE = "both_serve", "{} is also master because the nodes do not reach each other on the client network"
-    HEARTBEATS_MISSING = "beats_missing", "no heartbeats received from the peer"
-    HEARTBEATS_NOT_DELIVERED = "beats_not_taken", "the peer receives no heartbeats from this node"
-    HEARTBEATS_LATE = "beats_late", "the round-trip time exceeds {}, or heartbeats from this node are lost"
+    HEARTBEATS_MISSING = "heartbeats_missing", "no heartbeats received from the peer"
+    HEARTBEATS_NOT_DELIVERED = "heartbeats_not_delivered", "the peer receives no heartbeats from this node"
+    HEARTBEATS_LATE = "heartbeats_late", "the round-trip time exceeds {}, or heartbeats from this node are lost"
     # -- why a takeover is not possible, or has to wait
     NO_ARP_REPLY = "no_arp_reply", "no ARP or neighbour discovery reply on {}"
-    WITNESS_UNREACHABLE = "witness_silent", "witness {} does not reply, so this node may be the isolated one"
+    NO_WITNESS_REPLY = "no_witness_reply", "witness {} does not reply, so this node may be the isolated one"
     ADVERTS_ON_OTHER_LINK = "adverts_on_other_link", "its adverts still arrive on another network"
     FENCING_TURN = "fencing_turn", "the peer may be fencing this node; waiting for one fence_timeout"
     FENCE_SCRIPT_RUNNING = "fence_script_running", "fence_script is still running"
@@ -138,11 +133,11 @@ class ReasonKind(enum.StrEnum):
     NO_DEFAULT_ROUTE = "no_default_route", "this node has no default route for {}, but peer {} has one"
     PEER_CUT_OFF = "peer_cut_off", "peer {} is unreachable on {}"
     # -- impact of a configuration change (``observe.reload_impact``)
-    IMPACT_UNKNOWN = "not_foreseen", "the client impact cannot be predicted"
-    NO_IMPACT = "unnoticed", "clients are not affected"
+    IMPACT_UNKNOWN = "impact_unknown", "the client impact cannot be predicted"
+    NO_IMPACT = "no_impact", "clients are not affected"
     WEB_RESTARTS = "web_restarts", "only dashboard, API and metrics clients may be affected"
     SCRIPT_NOT_RUN = "script_not_run", "scripts are not executed in a dry run"
-    CHANGES_ACCESS = "keeps_out", "this setting determines which clients are blocked"
+    CHANGES_ACCESS = "changes_access", "this setting determines which clients are blocked"
     MUST_AGREE = "must_agree", "{} must match on all nodes; a mismatch can cause split brain"
     ADDRESSES_MUST_AGREE = "addresses_must_agree", "the VIPs must match on all nodes and must not be in use on any other host"
     SYNC_MUST_AGREE = "sync_must_agree", "this setting must match on all nodes; with a mismatch, a failover may drop connections"
@@ -151,7 +146,7 @@ class ReasonKind(enum.StrEnum):
         "this setting must match on all nodes; with a mismatch, they may lose contact with each other",
     )
     NEW_ROUTER = "new_router", "the new instance takes its VIPs unless a master with the same settings is advertising"
-    INSTANCE_REMOVED = "left_to_others", "its VIPs stay reachable only if another node runs this instance"
+    INSTANCE_REMOVED = "instance_removed", "its VIPs stay reachable only if another node runs this instance"
     TRACKER_DECIDES = "tracker_decides", "the tracker's result may cause a failover; {}"
     MAY_MOVE = "may_move", "no master is known, so the VIPs may move; {}"
     STAYS_MASTER = "stays_master", "this change does not move the VIPs away from this node"
@@ -161,7 +156,7 @@ class ReasonKind(enum.StrEnum):
     RISES_ABOVE = "rises_above", "this node takes over the VIPs from {} (priority {}); {}"
     MAY_RISE_ABOVE = "may_rise_above", "this node may take over the VIPs from {} (priority {}); {}"
     CONNECTIONS_END = "connections_end", "a failover drops established connections"
-    SYNCED_SURVIVE = "synced_go_on", "synchronised connections survive a failover; with FULLNAT, the source must be a VIP"
+    SYNCED_SURVIVE = "synced_survive", "synchronised connections survive a failover; with FULLNAT, the source must be a VIP"
     CONNECTIONS_STAY = "connections_stay", "no connections are dropped or refused"
     ANOTHER_SERVER = "another_server", "a client's next connection may go to a different server"
     SERVER_LEAVES = "server_leaves", "the server receives no new connections, and established connections may be dropped"
@@ -175,7 +170,7 @@ class ReasonKind(enum.StrEnum):
     NEEDS_ROUTE = "needs_route", "route its replies to clients through the master"
     NEEDS_ADDRESS = "needs_address", "have the VIP without answering ARP for it, on the same network as the nodes"
     NEEDS_TUNNEL = "needs_tunnel", "have the VIP and a tunnel endpoint"
-    NEEDS_SHARED_SOURCE = "needs_trust", "accept connections that all come from the node's address"
+    NEEDS_SHARED_SOURCE = "needs_shared_source", "accept connections that all come from the node's address"
     CHECK_PASSES = "check_passes", "trial check passed"
     CHECK_PASSES_AGAIN = "check_passes_again", "trial check passed: the server is currently down and may return to service"
     CHECK_FAILS = "check_fails", "trial check failed ({}): the server will be out of service until the check passes"
@@ -186,9 +181,9 @@ class ReasonKind(enum.StrEnum):
     WRITER_RULE = "writer_rule", "if several servers pass, single_writer decides whether they all receive connections"
     ALL_FAIL = "all_fail", "all of its real servers fail a health check"
     AGENT_ANSWERED = "agent_answered", "trial check ran ({}): the agent may change the weight"
-    TRIAL_IMPOSSIBLE = "cannot_ask", "the check cannot run before the reload ({})"
-    TRIAL_TIMED_OUT = "still_waits", "trial check did not finish before the plan timed out"
-    TRIAL_SKIPPED = "not_asked", "check not run: if it fails, the server is taken out of service"
+    TRIAL_IMPOSSIBLE = "trial_impossible", "the check cannot run before the reload ({})"
+    TRIAL_TIMED_OUT = "trial_timed_out", "trial check did not finish before the plan timed out"
+    TRIAL_SKIPPED = "trial_skipped", "check not run: if it fails, the server is taken out of service"
     PATH_TRIAL_PASSES = "path_trial_passes", "path check passed"
     PATH_TRIAL_FAILS = "path_trial_fails", "path check failed: {}"
     UNCHECKED = "unchecked", "the server will receive traffic even if this check would fail"
@@ -200,13 +195,13 @@ class ReasonKind(enum.StrEnum):
     IS_BACKUP = "is_backup", "backup server"
     NO_ANSWER = "no_answer", "no response within {}"
     NOT_CHECKED = "not_checked", "not checked yet"
-    CHECK_NOT_RUN = "hindered", "not run: {}"
+    NOT_RUN = "not_run", "not run: {}"
     """The value is the local error that prevented the check."""
-    CHECK_RISING = "rising", "recovering, {} of {} checks passed"
-    AGENT_STALE = "silent", "{}; no update since: {}"
+    CHECK_RISING = "check_rising", "recovering, {} of {} checks passed"
+    AGENT_STALE = "agent_stale", "{}; no update since: {}"
     """The values are the last response of an agent, and the reason why there is no newer one."""
     # -- why a server that is up receives no new connections
-    OVERRIDDEN = "ordered", "administrative override: {}"
+    OVERRIDDEN = "overridden", "administrative override: {}"
     DRAINED_BY = "drained_by", "drained by {}, {} ago"
     DISABLED_BY = "disabled_by", "taken out of service by {}, {} ago"
     SET_BY = "set_by", "set to {} by {}, {} ago"
@@ -243,7 +238,7 @@ class ReasonKind(enum.StrEnum):
     SERVERS_FAIL = "servers_fail", "{} of {} servers down"
     SERVERS_OTHER_ROLE = "servers_other_role", "{} with another role"
     IS_STANDBY = "is_standby", "it works, and has another role"
-    SERVERS_DISABLED = "servers_ordered_out", "{} set to drain or maint"
+    SERVERS_DISABLED = "servers_disabled", "{} set to drain or maint"
     NO_SERVERS = "no_servers", "no real servers"
     SERVERS_MISSING = "servers_missing", "its working servers are missing from the data plane, or have weight 0 there"
     TOO_LITTLE_WEIGHT = "too_little_weight", "the total server weight is below the quorum"
@@ -293,8 +288,6 @@ class ReasonKind(enum.StrEnum):
     )
     REPLIES_LOST = "replies_lost", "the replies do not reach the clients"
     CLIENTS_UNANSWERED = "clients_unanswered", "they stop on this node"
-    FEW_CLIENTS_FAIL = "few_clients_fail", "the attempts of one or two client addresses fail"
-    """It occurs only in the events and hellos of 0.3.0."""
     ACL_OR_RETURN_ROUTE = "acl_or_return_route", "the servers respond neither to these clients nor to the path check"
     NOT_DIAGNOSED = (
         "not_diagnosed",
@@ -340,19 +333,19 @@ class ReasonKind(enum.StrEnum):
     MASTER_TOO = "master_too", "{} is also master, and adverts are not getting through"
     ALERTS_WAIT = "alerts_wait", "{} queued"
     CONNECTIONS_MISSING = "connections_missing", "connections from {} have not been received"
-    NO_MASTER_DETECTED = "no_master_heard", "no master detected"
-    CERTIFICATE_EXPIRED = "ended_on", "expired on {}"
-    CERTIFICATE_EXPIRES = "ends_on", "expires on {}"
-    CERTIFICATE_EARLY = "not_valid_before", "not valid before {}"
+    NO_MASTER_DETECTED = "no_master_detected", "no master detected"
+    CERTIFICATE_EXPIRED = "certificate_expired", "expired on {}"
+    CERTIFICATE_EXPIRES = "certificate_expires", "expires on {}"
+    CERTIFICATE_EARLY = "certificate_early", "not valid before {}"
     ALL_DENIED = "all_denied", "every {} client is denied"
     HOSTS_FAIL = "hosts_fail", "the servers at {} are down"
-    COMPETING_ADVERTS = "rival_adverts", "{} also advertises as master and does not receive this node's adverts"
-    ADDRESS_IN_USE = "uses_too", "{} is also using {}"
+    COMPETING_ADVERTS = "competing_adverts", "{} also advertises as master and does not receive this node's adverts"
+    ADDRESS_IN_USE = "address_in_use", "{} is also using {}"
     CHANGES_OFTEN = "changes_often", "at least {} state changes within {}"
     DIES_OFTEN = "dies_often", "at least {} crashes within {}"
-    ROLLED_BACK = "went_back", "rolled back to the previous configuration"
+    PREVIOUS_RESTORED = "previous_restored", "rolled back to the previous configuration"
     IN_ALL = "in_all", "{} ({} affected in total)"
-    PRESENTED_BY = "shown_by", "{}; presented by {}"
+    PRESENTED_BY = "presented_by", "{}; presented by {}"
     # -- events
     WEIGHT_OF_QUORUM = "weight_of_quorum", "total weight {}, quorum {}"
     RELOADED = "reloaded", "changes: {}, operations: {}; {}"
@@ -360,7 +353,7 @@ class ReasonKind(enum.StrEnum):
     # -- combinators
     TEXT = "text", "{}"
     """Free text from an external source, such as the operating system, a server or an administrator. It is not translated."""
-    SUBJECT = "who", "{} {}"
+    SUBJECT = "subject", "{} {}"
     """A subject followed by a statement about it."""
     OF = "of", "{}: {}"
     """A summary followed by its details."""
@@ -396,7 +389,7 @@ SENTENCES: Final[dict[str, str]] = {
     "virtual_address": "{}",
     "socket": "{}",
     "sending": "cannot send adverts: {}",
-    "no_proof": "no cluster quorum: neither a majority of the nodes nor a witness is reachable",
+    "no_quorum": "no cluster quorum: neither a majority of the nodes nor a witness is reachable",
     "isolated": "isolated on {}: no reply from the gateway or witness, and a peer has better connectivity",
     "sync_group": "another member of the sync group is in FAULT state",
     # Check failures (``fsm.check.Failure``) are not listed: their values are also their messages.

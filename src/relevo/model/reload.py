@@ -102,8 +102,8 @@ class StepAction(enum.StrEnum):
     REMOVE_ADDRESS = "remove address"
     ADD_ROUTE = "add route"
     REMOVE_ROUTE = "remove route"
-    ADD_LINK = "make interface"
-    REMOVE_LINK = "remove interface"
+    MAKE_INTERFACE = "make interface"
+    REMOVE_INTERFACE = "remove interface"
     OPEN_SOCKET = "open socket"
     CLOSE_SOCKET = "close socket"
     CHANGE_STATE = "change state"
@@ -157,11 +157,11 @@ class Impact(enum.StrEnum):
 class Consequence(msgspec.Struct, frozen=True):
     """The predicted client impact of one or more configuration changes."""
 
-    impact: Impact = msgspec.field(name="certainty")
+    certainty: Impact
     """Whether the changes affect clients."""
     subjects: tuple[str, ...]
     """Settings, checks or files that this impact applies to."""
-    reason: Reason = msgspec.field(name="why")
+    why: Reason
     """Description of the impact, or of what it depends on."""
 
 

@@ -71,7 +71,7 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
     persistence_group: PersistenceGroup | None = None
     """The group with which the service shares its persistence templates; ``None`` if it has its own."""
-    flood_protection: FloodProtectionSettings = msgspec.field(default=FloodProtectionSettings(), name="shield")
+    flood_protection: FloodProtectionSettings = FloodProtectionSettings()
     """SYN flood protection and per-source limits."""
 
     @property
@@ -110,19 +110,19 @@ class Desired(msgspec.Struct, frozen=True):
 # -- data plane operations -------------------------------------------------------------------------------------------
 
 
-class AddService(msgspec.Struct, frozen=True, tag="AddService"):
+class AddService(msgspec.Struct, frozen=True, tag=True):
     """Create a service without servers."""
 
     service: ServiceEntry
 
 
-class EditService(msgspec.Struct, frozen=True, tag="EditService"):
+class EditService(msgspec.Struct, frozen=True, tag=True):
     """Change the settings of a service; its connections are kept."""
 
     service: ServiceEntry
 
 
-class DeleteService(msgspec.Struct, frozen=True, tag="DeleteService"):
+class DeleteService(msgspec.Struct, frozen=True, tag=True):
     """Remove a service with its servers."""
 
     key: ServiceKey
@@ -130,21 +130,21 @@ class DeleteService(msgspec.Struct, frozen=True, tag="DeleteService"):
     """Services that take over ports of this one, because a port range has changed. Connections to their servers are kept."""
 
 
-class AddServer(msgspec.Struct, frozen=True, tag="AddServer"):
+class AddServer(msgspec.Struct, frozen=True, tag=True):
     """Add a server at the head of a service's list, as IPVS does."""
 
     key: ServiceKey
     server: ServerEntry
 
 
-class EditServer(msgspec.Struct, frozen=True, tag="EditServer"):
+class EditServer(msgspec.Struct, frozen=True, tag=True):
     """Change a server in place."""
 
     key: ServiceKey
     server: ServerEntry
 
 
-class DeleteServer(msgspec.Struct, frozen=True, tag="DeleteServer"):
+class DeleteServer(msgspec.Struct, frozen=True, tag=True):
     """Remove a server. The data plane resets its connections if it can; otherwise they hang until they time out."""
 
     key: ServiceKey
@@ -272,7 +272,7 @@ class FloodProtectionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """SYNs per second from unverified clients at which the challenge activates; 0 means always, ``None`` never."""
     since_at: float | None = None
     """When the SYN challenge became active; ``None`` if it is inactive."""
-    unverified_syns_per_s: int = msgspec.field(default=0, name="strangers_per_s")
+    unverified_syns_per_s: int = 0
     """Number of SYNs from unverified clients in the last second."""
     asked: int = 0
     """Number of SYN challenges sent."""
@@ -282,7 +282,7 @@ class FloodProtectionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Number of connections rejected because their source exceeded its limits."""
     refused_at: float | None = None
     """When a connection was last rejected by a per-source limit."""
-    limited_sources: tuple[LimitedSource, ...] = msgspec.field(default=(), name="offenders")
+    limited_sources: tuple[LimitedSource, ...] = ()
     """Sources with the most rejected connections; listed only while connections are being rejected."""
 
 
@@ -297,9 +297,9 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Traffic counters of the service."""
     refused: dict[str, int] = {}  # msgspec copies this default for each instance
     """Number of connections that were not sent to any server, by reason."""
-    listen_error: str = msgspec.field(default="", name="listening")
+    listen_error: str = ""
     """Why the service cannot accept connections; empty if it can."""
-    flood_protection: FloodProtectionState | None = msgspec.field(default=None, name="shield")
+    flood_protection: FloodProtectionState | None = None
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
     clients: ClientOutcomes | None = None
     """Attempts of the service's clients; ``None`` if the data plane does not count them."""

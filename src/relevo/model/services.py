@@ -216,7 +216,7 @@ class ServerOverride(msgspec.Struct, frozen=True):
 class FloodProtectionSettings(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """SYN flood protection and per-source limits of a service."""
 
-    syn_proof: int | None = None
+    syn_challenge: int | None = None
     """SYNs per second from unverified clients at which the SYN challenge activates; 0 means always, ``None`` never."""
     src_conn_rate: int = 0
     """Maximum new connections per second from one source; 0 means no limit."""
@@ -287,7 +287,7 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     scheduler_flags: tuple[str, ...] = ()
     one_packet: bool = False
     refuses_by_reset: bool = False
-    flood_protection: FloodProtectionSettings = msgspec.field(default=FloodProtectionSettings(), name="shield")
+    flood_protection: FloodProtectionSettings = FloodProtectionSettings()
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()
     local_addresses: tuple[str, ...] = ()

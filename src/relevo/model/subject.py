@@ -34,7 +34,7 @@ class SubjectKind(enum.StrEnum):
 _PREFIXES: Final = {
     SubjectKind.GROUP: "group ",
     SubjectKind.BFD: "bfd_instance ",
-    SubjectKind.PEER: "director ",
+    SubjectKind.PEER: "peer ",
     SubjectKind.SCRIPT: "vrrp_script ",
     SubjectKind.ADDRESS: "address ",
 }

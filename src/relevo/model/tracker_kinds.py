@@ -13,7 +13,7 @@ class TrackerKind(enum.StrEnum):
     SCRIPT = "script"
     FILE = "file"
     PROCESS = "process"
-    SERVICE = "virtual_server"
+    VIRTUAL_SERVER = "virtual_server"
     BFD = "bfd"
 
 

@@ -4,7 +4,7 @@
      5 s   cleared
     20 s   raised    no alert: the last one applies again
     25 s   cleared
-    55 s             alert: OVER
+    55 s             alert: RESOLVED
 
 A flapping problem therefore causes one alert, and the last alert never reports an active problem as over.
 """

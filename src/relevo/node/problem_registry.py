@@ -28,7 +28,7 @@ from relevo.severity import Severity
 
 MAX_SUBJECTS: Final = 1000
 """Maximum number of subjects per kind and reporter. Packets can create an unlimited number."""
-OVERFLOW: Final = "more than can be kept"
+OVERFLOW: Final = "further problems of this kind"
 """The subject that represents all subjects above the limit."""
 MAX_TEXT: Final = 400
 """Maximum length of untrusted text: a script or a mail server may return anything."""

@@ -22,7 +22,15 @@ from relevo.model.trackers import RESULT_EXPIRES_S, PassesOn
 from relevo.node.vip_checks import RunCheck
 from relevo.node.vrrp.inputs import Observation
 
-_ANSWERS: Final = (Failure.ROLE, Failure.STATUS, Failure.DIGEST, Failure.REGEX, Failure.REPLY, Failure.QUERY, Failure.AGENT)
+_ANSWERS: Final = (
+    Failure.WRONG_ROLE,
+    Failure.STATUS,
+    Failure.DIGEST,
+    Failure.REGEX,
+    Failure.WRONG_REPLY,
+    Failure.QUERY_FAILED,
+    Failure.AGENT_SAYS,
+)
 """The failures in which a working service may report that it has another role."""
 REJECTED_LOGIN_INTERVAL_S: Final = 5.0
 """A server logs each login that it rejects. A check that is down for this reason is repeated only this often."""
@@ -153,7 +161,7 @@ class TrackedScript:
         reports_role = self._has_answered and self._script.passes_on is PassesOn.ONE_NODE
         evidence = Evidence.PROOF if reports_role or result.failure is None else evidence_of(result.failure)
         effects = self._judge(result.reason or "", evidence, now)
-        if result.failure is Failure.LOGIN and not self.machine.up:
+        if result.failure is Failure.LOGIN_FAILED and not self.machine.up:
             self.machine.postpone(now + REJECTED_LOGIN_INTERVAL_S)
         return effects
 
@@ -243,7 +251,7 @@ class TrackedScript:
     def finding(self) -> Reason | None:
         """Return what the last attempt has looked for and found. The arguments of a command may contain secrets."""
         if self._not_run:
-            return Reason(ReasonKind.CHECK_NOT_RUN, (self._not_run,))
+            return Reason(ReasonKind.NOT_RUN, (self._not_run,))
         if self.machine.last_at is None:
             return None
         test, failure = self._script.test, self.machine.reason
@@ -266,5 +274,5 @@ def _is_answer(result: Result, check: NetworkCheck | None) -> bool:
     if result.passed:
         return True
     if isinstance(check, TcpCheck) and not check.steps:
-        return result.failure is Failure.REFUSED
+        return result.failure is Failure.CONNECTION_REFUSED
     return result.failure in _ANSWERS

@@ -263,7 +263,7 @@ class Trackers:
 
     def service_changed(self, name: str, up: bool) -> list[Effect]:
         """Process the quorum state of a virtual server; an untracked one is ignored."""
-        return self._observe(TrackerKind.SERVICE, name, up) if name in self._services else []
+        return self._observe(TrackerKind.VIRTUAL_SERVER, name, up) if name in self._services else []
 
     def session_changed(self, name: str, up: bool) -> None:
         """Keep the state of a BFD session, which runs in the VRRP process, for the replacement of that process."""
@@ -297,7 +297,7 @@ class Trackers:
             if finding := script.finding():
                 found[TrackerKind.SCRIPT, name] = finding
         for name, reason in self._unusable.items():
-            found[TrackerKind.SCRIPT, name] = Reason(ReasonKind.CHECK_NOT_RUN, (reason,))
+            found[TrackerKind.SCRIPT, name] = Reason(ReasonKind.NOT_RUN, (reason,))
         for file in self._files:
             kind = ReasonKind.FILE_MISSING if file.name in self._missing_files else ReasonKind.FILE_READ
             found[TrackerKind.FILE, file.name] = Reason(kind, (file.path,))

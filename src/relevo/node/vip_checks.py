@@ -28,7 +28,7 @@ MIN_FAILURES: Final = 3
 """Together, these give a service or a notify script six seconds after a takeover to bind the VIP."""
 REJECTED_INTERVAL_S: Final = 60.0
 """A server logs each check that it rejects."""
-_NO_ANSWER: Final = (Failure.REFUSED, Failure.TIMEOUT, Failure.UNREACHABLE)
+_NO_ANSWER: Final = (Failure.CONNECTION_REFUSED, Failure.TIMEOUT, Failure.UNREACHABLE)
 """Any other failure shows that the service listens. Its access rules may apply to this node, and not to the clients."""
 
 

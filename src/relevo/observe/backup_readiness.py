@@ -108,7 +108,7 @@ def _digest_of_title(name: str) -> int:
 
 
 def _configured(snapshot: Snapshot) -> bytes:
-    if snapshot.missing_reason("director"):
+    if snapshot.missing_reason("vrrp"):
         return b""
     bits = 0
     for name in (*map(title, snapshot.balancer.services), *vips_of(snapshot.vrrp.instances)):
@@ -234,9 +234,9 @@ def _unconfigured(
     """Name those of the VIPs, and of the working services on them, that the peer's configuration lacks."""
     # Equal settings may have different names: only one data plane has a single service for a port range.
     sections, names = peer.differs_in or (), []
-    if Section.VIPS in sections:
+    if Section.VIRTUAL_IPADDRESS in sections:
         names += sorted(vips)
-    if Section.SERVICES in sections:
+    if Section.VIRTUAL_SERVER in sections:
         names += [title(service) for service in services if service.address in vips and not _is_unserved(service, snapshot)]
     missing = _missing_from(peer, names)
     return Reason(ReasonKind.PEER_CANNOT_SERVE_THESE, (peer.name, text_reason(", ".join(missing)))) if missing else None
@@ -259,7 +259,7 @@ def _is_critical_without_report(peer: DirectorPeerSnapshot) -> bool:
 
 def may_preempt(snapshot: Snapshot) -> bool:
     """Whether a starting node may preempt: it has passed its first checks, or the master is not known to be better."""
-    if snapshot.missing_reason("director", "balancer") or not snapshot.balancer.services:
+    if snapshot.missing_reason("vrrp", "balancer") or not snapshot.balancer.services:
         return False
     services, peers = snapshot.balancer.services, snapshot.balancer.directors[1:]
     if snapshot.balancer.unreachable_directors and not peers:  # without hellos, VRRP alone decides

@@ -31,7 +31,7 @@ class CertificateProblem(msgspec.Struct, frozen=True):
     """
 
     name: str
-    reason: Reason = msgspec.field(name="why")
+    reason: Reason
     since_at: float | None
     command: str
     presented_by: tuple[str, ...] = ()

@@ -114,7 +114,7 @@ def _reporting_peer(report: DirectorPeerSnapshot, snapshot: Snapshot) -> Node:
 
 def is_in_fault(report: DirectorPeerSnapshot) -> bool:
     """Whether the worst problem of a peer is an instance in FAULT state on that peer."""
-    worst = report.structured_reason
+    worst = report.why
     if not worst:
         return False
     return _mentions(worst, Kind.INSTANCE_FAULT) and not _mentions(worst, Kind.PEER_CRITICAL)

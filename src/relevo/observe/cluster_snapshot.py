@@ -46,5 +46,5 @@ def _heartbeat_state(heartbeat: PeerLiveness | None) -> str:
 
 def _node(address: str, hello: Hello, heard_at: float) -> DirectorPeerSnapshot:
     fields = {name: value for name, value in asdict(hello).items() if name in DirectorPeerSnapshot.__struct_fields__}
-    fields.update(structured_reason=hello.structured_reason or UNSET, rate=hello.rate or 0.0, rate_known=hello.rate is not None)
+    fields.update(why=hello.why or UNSET, rate=hello.rate or 0.0, rate_known=hello.rate is not None)
     return DirectorPeerSnapshot(**fields, address=address, heard_at=heard_at)

@@ -41,7 +41,7 @@ class SettingsBlock(NamedTuple):
 
 def of_service(service: VirtualServer) -> list[SettingsBlock]:
     """Return the settings of a virtual server, and the different checks of its servers, the most common first."""
-    above = service.flood_protection.syn_proof
+    above = service.flood_protection.syn_challenge
     special = {
         "lb_algo": " ".join((service.scheduler, *service.scheduler_flags)),
         "syn_challenge": None if above is None else f"above {above}" if above else "on",

@@ -38,7 +38,7 @@ class EventKind(enum.StrEnum):
     BFD = "bfd"
     SYNC = "sync"
     SERVICE = "service"
-    FLOOD_PROTECTION = "shield"
+    FLOOD_PROTECTION = "flood_protection"
     ROUTE = "route"
     DIRECTOR = "director"
     SERVER = "server"
@@ -61,43 +61,31 @@ class EventState(enum.StrEnum):
     FAULT = "FAULT"
     STOP = "STOP"
     DELETED = "DELETED"
-    DUPLICATE_VIP = "CONTESTED"
-    REACHABLE = "HEARD"
-    UNREACHABLE = "SILENT"
-    CAUSE_FOUND = "EXPLAINED"
+    DUPLICATE_VIP = "DUPLICATE VIP"
+    REACHABLE = "REACHABLE"
+    UNREACHABLE = "UNREACHABLE"
+    CAUSE_FOUND = "CAUSE FOUND"
     """The cause of a previous master's failure has been found, and the takeover reasons have been updated."""
     IN_SYNC = "in sync"
     NOT_IN_SYNC = "not in sync"
     LIMITS = "LIMITS"
-    LIMITS_ENDED = "LIMITS NOBODY"
+    LIMITS_ENDED = "LIMITS ENDED"
     ANNOUNCED = "ANNOUNCED"
     WITHDRAWN = "WITHDRAWN"
     CRITICAL = "CRITICAL"
     WARNING = "WARNING"
-    RESOLVED = "OVER"
-    INCIDENT = "PAST"
+    RESOLVED = "RESOLVED"
+    NOTICE = "NOTICE"
     STARTED = "started"
     STOPPING = "stopping"
-    CRASHED = "had died"
+    HAD_CRASHED = "had crashed"
     ENDED = "ended"
     RESTARTED = "restarted"
-    CLOCK_SET = "set"
+    SET = "set"
     DONE = "done"
     REFUSED = "refused"
     FAILED = "failed"
 
-
-EVENT_LABELS: Final[dict[str, str]] = {
-    EventState.CAUSE_FOUND: "CAUSE FOUND",
-    EventState.REACHABLE: "REACHABLE",
-    EventState.UNREACHABLE: "UNREACHABLE",
-    EventState.DUPLICATE_VIP: "DUPLICATE VIP",
-    EventState.LIMITS_ENDED: "LIMITS ENDED",
-    EventState.RESOLVED: "RESOLVED",
-    EventState.INCIDENT: "NOTICE",
-    EventState.CRASHED: "had crashed",
-}
-"""Labels for the event states whose stored names, on which programs rely, are not self-explanatory."""
 
 _SUBJECT_KINDS: Final = {
     EventKind.INSTANCE: SubjectKind.INSTANCE,
@@ -124,7 +112,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     """Reason for the change; for a request, the user who sent it."""
     server: str = ""
     """The real server that changed, if any; ``name`` is then its virtual server."""
-    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
+    why: Reason | UnsetType = UNSET
     """Machine-readable form of ``reason``; absent unless the daemon determined the reason itself."""
     owners: Owners | UnsetType = UNSET
     """For the event of a problem: up to 100 objects that have the problem; absent for a problem of the whole node."""
@@ -149,7 +137,7 @@ class History:
         self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "", owners: Owners = ()
     ) -> Event:
         self.last += 1
-        structured_reason = reason if isinstance(reason, Reason) else UNSET
+        why = reason if isinstance(reason, Reason) else UNSET
         event = Event(
             number=self.last,
             at=at,
@@ -158,7 +146,7 @@ class History:
             state=state,
             reason=str(reason),
             server=server,
-            structured_reason=structured_reason,
+            why=why,
             owners=owners[:MAX_EVENT_OWNERS] or UNSET,
         )
         (self._servers if kind is EventKind.SERVER else self._others).append(event)
@@ -167,8 +155,8 @@ class History:
     def amend(self, name: str, previous: Reason, reason: Reason) -> Event | None:
         """Replace the reason of the instance's last transition that matches; return the event if it is still stored."""
         for age, event in enumerate(reversed(self._others), 1):
-            if event.name == name and event.structured_reason == previous:
-                self._others[-age] = msgspec.structs.replace(event, reason=str(reason), structured_reason=reason)
+            if event.name == name and event.why == previous:
+                self._others[-age] = msgspec.structs.replace(event, reason=str(reason), why=reason)
                 return self._others[-age]
         return None
 

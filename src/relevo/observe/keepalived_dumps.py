@@ -104,7 +104,7 @@ class Statistics:
 
 
 def _vrrp_pid(snapshot: Snapshot) -> int:
-    return next((worker.pid for worker in snapshot.workers if worker.role == "director"), 0)
+    return next((worker.pid for worker in snapshot.workers if worker.role == "vrrp"), 0)
 
 
 def statistics(counters: Mapping[str, Counters]) -> str:

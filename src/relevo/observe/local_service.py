@@ -33,7 +33,7 @@ def local_service(snapshot: Snapshot) -> LocalService | None:
 
 
 def state_of(tracker: TrackerSnapshot) -> LocalServiceState:
-    if tracker.value is None or (tracker.finding and tracker.finding.kind == ReasonKind.CHECK_NOT_RUN):
+    if tracker.value is None or (tracker.finding and tracker.finding.kind == ReasonKind.NOT_RUN):
         return LocalServiceState.UNKNOWN
     if tracker.has_other_role:
         return LocalServiceState.OTHER_ROLE
@@ -45,7 +45,7 @@ def _cause(tracker: TrackerSnapshot) -> str:
     if not tracker.finding:
         return ""
     if tracker.finding.kind in (ReasonKind.RUN_FAILED, ReasonKind.CHECK_FAILED):
-        return str(tracker.finding.values[-1]).removeprefix(f"{Failure.ROLE}: ")
+        return str(tracker.finding.values[-1]).removeprefix(f"{Failure.WRONG_ROLE}: ")
     return str(tracker.finding)
 
 

@@ -259,7 +259,7 @@ def names_of_route(announced: BgpRouteSnapshot) -> tuple[str, ...]:
 def names_of_director(name: str, address: str) -> tuple[str, ...]:
     """Return the names of a node, as used in logs, events and problems."""
     names = [name, address, f"{name} ({address})"] if name and address else [name or address]
-    return (*names, *(f"director {spelling}" for spelling in names if spelling))
+    return (*names, *(f"peer {spelling}" for spelling in names if spelling))
 
 
 def all_names(snapshot: Snapshot) -> Iterator[str]:

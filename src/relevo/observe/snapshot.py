@@ -8,7 +8,7 @@
     └── sources, mail, webhook, …
 
 Times ending in ``_at`` are Unix seconds; durations end in ``_s``. The JSON form is a stable interface: no field is removed or
-changes its meaning. A new field needs a default, because ``relevo status`` may query a daemon that still runs an older release.
+changes its meaning. A new field needs a default, because ``relevo status`` may query a daemon that was not restarted yet.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """VRRP state: ``MASTER``, ``BACKUP``, ``FAULT`` or ``INIT``; ``LEAVING`` or ``HANDING_OVER`` until a peer takes over."""
     reason: str
     """Why the instance entered its current state."""
-    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
+    why: Reason | UnsetType = UNSET
     """Machine-readable form of ``reason``; absent if there is none."""
     since_at: float
     """When the instance entered its current state."""
@@ -222,7 +222,7 @@ class MissingPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """IP address of the peer."""
     reason: str
     """Why the peer is unreachable, as derived from the ICMP error."""
-    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
+    why: Reason | UnsetType = UNSET
     """Machine-readable form of ``reason``; absent if there is none."""
     since_at: float
     """When the peer became unreachable."""
@@ -318,13 +318,13 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the check is down only because the server has another role, which is not a failure."""
     certificate: Certificate | None = None
     """Certificate that the server presented in the last TLS check; with several URLs, the one that expires first."""
-    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
+    why: Reason | UnsetType = UNSET
     """Machine-readable form of ``last_result``; absent if the result is only text from the server."""
 
     @property
     def cannot_run(self) -> bool:
         """Whether a local error prevents the check from running. The status of an earlier result then applies."""
-        return isinstance(self.structured_reason, Reason) and self.structured_reason.kind == ReasonKind.CHECK_NOT_RUN
+        return isinstance(self.why, Reason) and self.why.kind == ReasonKind.NOT_RUN
 
 
 class ServerSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
@@ -384,15 +384,15 @@ class ServerSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """Whether this is a backup server that is not needed, or a server with another role than its checks require."""
     source: str = ""
     """The ``discover`` source that listed the server; empty for a server in the configuration."""
-    override: str = msgspec.field(default="", name="order")
+    override: str = ""
     """Override set with ``relevo server``: drain, maint or a weight; empty if there is none."""
-    overridden_by: str = msgspec.field(default="", name="ordered_by")
+    overridden_by: str = ""
     """User who set the override; empty if unknown."""
-    overridden_at: float | None = msgspec.field(default=None, name="ordered_at")
+    overridden_at: float | None = None
     """When the override was set."""
-    override_reason: str = msgspec.field(default="", name="order_reason")
+    override_reason: str = ""
     """The ``--reason`` given with the override."""
-    fail_open: bool = msgspec.field(default=False, name="kept")
+    fail_open: bool = False
     """Whether the server stays in service although a check fails, because of ``max_unavailable`` or ``last_node``."""
     last_node: bool = False
     """Whether the server is a desynced Galera node that stays in service, because no other server can serve."""
@@ -537,15 +537,15 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """Whether at most one server receives connections, and the others are expected to fail their checks."""
     no_writer: Reason | UnsetType = UNSET
     """Why a ``single_writer`` service has no writer although a server passes; absent otherwise."""
-    awaiting_checks: bool = msgspec.field(default=False, name="waits")
+    awaiting_checks: bool = False
     """Whether the service accepts no connections yet because check results are pending (``wait_for_checks``)."""
     servers_missing: bool = False
     """Whether the data plane has no server with a weight, although the virtual server has servers that should be in use."""
-    listen_error: str = msgspec.field(default="", name="listening")
+    listen_error: str = ""
     """Why the service cannot accept connections; empty if it can."""
     refused: dict[str, int] = {}
     """Number of connections that were not sent to any server, by reason."""
-    flood_protection: FloodProtectionState | None = msgspec.field(default=None, name="shield")
+    flood_protection: FloodProtectionState | None = None
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
     rates: TrafficRates | None = None
     """Current traffic of the service; ``None`` until its counters have been read twice."""
@@ -668,7 +668,7 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Number of active problems on the node."""
     worst: str = ""
     """Description of the node's worst problem."""
-    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
+    why: Reason | UnsetType = UNSET
     """Machine-readable form of ``worst``; absent if the node does not send it."""
     masters: tuple[str, ...] = ()
     """Up to 8 of the VRRP instances for which the node is master."""
@@ -750,13 +750,13 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Number of prefixes on the deny list (``relevo access``)."""
     allowed: int = 0
     """Number of prefixes on the allow list, which bypass SYN flood protection."""
-    everybody_denied: tuple[str, ...] = ()
+    all_clients_denied: tuple[str, ...] = ()
     """IP versions (``IPv4``, ``IPv6``) for which all clients are denied."""
     sync: SyncState | None = None
     """State of connection sync; ``None`` if the data plane does not synchronise connections."""
     directors: tuple[DirectorPeerSnapshot, ...] = ()
     """Active nodes of the cluster, the local node first; empty if ``directors`` is not configured."""
-    unreachable_directors: tuple[UnreachableDirectorSnapshot, ...] = msgspec.field(default=(), name="silent_directors")
+    unreachable_directors: tuple[UnreachableDirectorSnapshot, ...] = ()
     """Configured peers that are unreachable."""
     checks_triggered: int = 0
     """Number of health checks that ran early because handshakes failed (``passive_check``)."""
@@ -912,7 +912,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """With ``directors``, whether clients could reach the ports of the VIPs that a ``vrrp_script`` checks."""
     workers: tuple[WorkerSnapshot, ...] = ()
     """Worker processes of the daemon."""
-    vrrp: VrrpSnapshot = msgspec.field(default=VrrpSnapshot(), name="director")
+    vrrp: VrrpSnapshot = VrrpSnapshot()
     """State of VRRP and BFD."""
     balancer: BalancerSnapshot = BalancerSnapshot()
     """State of the virtual servers and the data plane."""
@@ -928,7 +928,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """TLS certificate of the dashboard, the API and the metrics endpoint."""
     scripts_failed: int = 0
     """Number of failed notify script runs."""
-    raised_problems: tuple[Problem, ...] = msgspec.field(default=(), name="conditions")
+    raised_problems: tuple[Problem, ...] = ()
     """Problems that cannot be derived from other fields of the snapshot. The health endpoint lists all problems."""
     noticed_at: dict[str, float] = {}
     """When the daemon first detected each problem that is derived from the snapshot, by kind and subject."""

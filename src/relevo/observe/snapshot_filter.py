@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.model.active_problem import Problem
-from relevo.model.problem_kinds import SUBJECT_LABELS, Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import PLANE_KINDS, derived_problems, problem_label
@@ -133,7 +133,7 @@ def _problems(whole: Snapshot, selected: Snapshot, resolved: Resolved, matches: 
         # A unicast peer is known only from its problems.
         peers = (owner.name for owner in problem.owners if owner.kind is SubjectKind.PEER)
         is_owned = not subjects.isdisjoint(problem.owners) if problem.owners else problem.subject in texts
-        return is_owned or matches(problem.subject, problem.label, *peers)
+        return is_owned or matches(problem.subject, *peers)
 
     return tuple(filter(is_relevant, (*whole.raised_problems, *hidden)))
 
@@ -179,6 +179,6 @@ def event_filter(
 def event_label(event: Event, names: SubjectNames) -> str:
     """Return the text for the object of an event, with its names."""
     if event.kind is EventKind.PROBLEM:
-        return problem_label(display_name(SUBJECT_LABELS.get(event.name, event.name)), event.subjects, names)
+        return problem_label(display_name(event.name), event.subjects, names)
     is_service = event.kind in (EventKind.SERVICE, EventKind.FLOOD_PROTECTION)
     return names.label(event.subjects[0]) if event.server or is_service else display_name(event.name)

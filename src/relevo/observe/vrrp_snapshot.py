@@ -53,7 +53,7 @@ def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str, now: float) 
         ),
         sessions=tuple(_session(machine, offset) for machine in engine.sessions.machines.values()),
         missing_peers=tuple(
-            MissingPeerSnapshot(address=address, reason=str(error), structured_reason=error, since_at=peer.since + offset)
+            MissingPeerSnapshot(address=address, reason=str(error), why=error, since_at=peer.since + offset)
             for address, peer in engine.context.peers.rows.items()
             if peer.down and (error := peer.error)
         ),
@@ -93,8 +93,8 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
     return InstanceSnapshot(
         name=instance.name,
         state=machine.state.value,
-        reason=str(machine.reason),  # plain text; ``structured_reason`` is the translatable form
-        structured_reason=machine.reason,
+        reason=str(machine.reason),  # plain text; ``why`` is the translatable form
+        why=machine.reason,
         since_at=machine.since + offset,
         waiting=machine.waiting.value if machine.waiting is not None else "",
         interface=instance.interface,

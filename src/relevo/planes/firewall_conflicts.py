@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 from relevo.errors import HostError
 from relevo.host.network.firewall import ChangedError, has_unreadable_tables
-from relevo.host.network.firewall_path import Connection, Stage
+from relevo.host.network.firewall_path import PACKETS_OF_STAGE, Connection, Stage
 from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.host.network.listening_ports import has_listener
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServiceKey, VirtualServer
@@ -223,7 +223,8 @@ class ConflictSearch:
             return
         server, drop = next(iter(drops.items()))
         others = " and other real servers" if len(drops) > 1 else ""
-        message = f"{drop.answer.rule} drops {drop.stage.value.format(server=f'{server.endpoint}{others}')}"
+        packets = PACKETS_OF_STAGE[drop.stage].format(server=f"{server.endpoint}{others}")
+        message = f"{drop.answer.rule} drops {packets}"
         endpoints = tuple(each.endpoint for each in drops)
         effect = Effect.DROPPED if drop.stage is Stage.REPLY else Effect.INTERRUPTED
         is_tracked = self._connections.is_tracked

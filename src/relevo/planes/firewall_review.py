@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from relevo.host.network.firewall import has_unreadable_tables
-from relevo.host.network.firewall_path import Connection, Finding, Stage
+from relevo.host.network.firewall_path import PACKETS_OF_STAGE, Connection, Finding, Stage
 from relevo.model import Configuration, Endpoint, ServiceKey, VirtualServer
 from relevo.planes.firewall_conflicts import ConflictSearch, Effect
 from relevo.planes.host_readiness import scripted_takeovers
@@ -82,7 +82,7 @@ def _review_client(connections: ServiceConnections, service: VirtualServer, arri
         answer, stage = follow(connection)
         if answer.outcome is Outcome.PASSES:
             continue
-        packets = stage.value.format(server=connection.server)
+        packets = PACKETS_OF_STAGE[stage].format(server=connection.server)
         if stage is Stage.REQUEST:
             packets += f" (at {connection.client_interface.name})"
         if answer.outcome is Outcome.UNKNOWN:

@@ -28,7 +28,7 @@ class Kind(enum.StrEnum):
     DESTINATION_EXISTS = "destination_exists", "destination already exists"
     NO_DESTINATION = "no_destination", "no such destination"
     NO_SCHEDULER = "no_scheduler", "no such scheduler"
-    NO_PERMISSION = "no_right", "the kernel requires CAP_NET_ADMIN in the initial user namespace"
+    NO_PERMISSION = "no_permission", "the kernel requires CAP_NET_ADMIN in the initial user namespace"
     SYSTEM = "system", "{detail}"
     """Any other kernel error, with the kernel's text."""
 
@@ -45,16 +45,19 @@ class Kind(enum.StrEnum):
     NO_TUNNEL_CHECKSUM = "no_tunnel_checksum", "the ebpf data plane does not support tunnel checksums"
     NO_TUNNEL_PORT = "no_tunnel_port", "a GUE tunnel requires a port"
     INVALID_ADDRESS = (
-        "wrong_address",
+        "invalid_address",
         "the kernel rejected this destination (address not unicast, or not of the service's family)",
     )
-    INVALID_WEIGHT = "wrong_weight", "weight {detail} is not between 0 and {limit}"
-    INVALID_THRESHOLDS = "wrong_thresholds", "the lower threshold is greater than the upper threshold"
+    INVALID_WEIGHT = "invalid_weight", "weight {detail} is not between 0 and {limit}"
+    INVALID_THRESHOLDS = "invalid_thresholds", "the lower threshold is greater than the upper threshold"
 
-    TOO_MANY_SERVICES = "many_services", "the table is limited to {limit} services"
-    TOO_MANY_SERVERS = "many_servers", "the table is limited to {limit} servers"
-    TOO_MANY_SERVERS_PER_SERVICE = "many_servers_of_service", "the ebpf data plane supports at most {limit} servers per service"
-    TOO_MANY_LOCAL_ADDRESSES = "many_local_addresses", "the table is limited to {limit} local addresses"
+    TOO_MANY_SERVICES = "too_many_services", "the table is limited to {limit} services"
+    TOO_MANY_SERVERS = "too_many_servers", "the table is limited to {limit} servers"
+    TOO_MANY_SERVERS_PER_SERVICE = (
+        "too_many_servers_per_service",
+        "the ebpf data plane supports at most {limit} servers per service",
+    )
+    TOO_MANY_LOCAL_ADDRESSES = "too_many_local_addresses", "the table is limited to {limit} local addresses"
 
 
 class Refusal(msgspec.Struct, frozen=True):

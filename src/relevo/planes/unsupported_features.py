@@ -39,7 +39,7 @@ class UnsupportedFeature(msgspec.Struct, frozen=True):
     @property
     def name(self) -> str:
         """The current spelling of the keyword."""
-        return "syn_challenge" if self.keyword == "syn_proof" else self.keyword
+        return "syn_challenge" if self.keyword == "syn_challenge" else self.keyword
 
 
 def unsupported_features(configuration: Configuration, capabilities: Capabilities) -> list[UnsupportedFeature]:
@@ -116,10 +116,10 @@ def _check_group(service: VirtualServer, capabilities: Capabilities) -> Iterator
 
 
 def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[UnsupportedFeature]:
-    if service.flood_protection.syn_proof is not None:
+    if service.flood_protection.syn_challenge is not None:
         message = f"{service.label}: {plane} does not support SYN flood protection: syn_challenge has no effect"
         yield UnsupportedFeature(
-            "syn_proof",
+            "syn_challenge",
             message,
             "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated",
             is_protection=True,

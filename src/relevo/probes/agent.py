@@ -59,10 +59,10 @@ def parse_reply(line: str) -> Result:
     shown = "".join(c if c.isprintable() else "?" for c in line.strip())[:80]
     down = next((word for word in words if word in _DOWN), "")
     if down:
-        return Result(Failure.AGENT, shown if reason else down)
+        return Result(Failure.AGENT_SAYS, shown if reason else down)
     percentages = [0 if word == "drain" else int(word[:-1]) for word in words if word == "drain" or _PERCENTAGE.fullmatch(word)]
     if percentages:
         return Result(detail=shown, weight=Weight(min(percentages), percent=True))
     if _IN_SERVICE.intersection(words):
         return Result(detail=shown)
-    return Result(Failure.REPLY, f"unrecognised agent reply {shown!r}")
+    return Result(Failure.WRONG_REPLY, f"unrecognised agent reply {shown!r}")

@@ -94,7 +94,9 @@ class DatabaseExchange(Exchange[D]):
     def compare_role(self, role: str) -> Result:
         if role == self.check.role:
             return Result(detail=role)
-        return Result(Failure.ROLE, f"{self.quote(role)}, expected {self.check.role}", lacks_role=role not in _WORKING_ROLES)
+        return Result(
+            Failure.WRONG_ROLE, f"{self.quote(role)}, expected {self.check.role}", lacks_role=role not in _WORKING_ROLES
+        )
 
 
 class SqlExchange(DatabaseExchange[SqlCheck], ABC):
@@ -130,7 +132,9 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
 
     def rejection(self, message: str, *, is_unavailable: bool = False) -> Result:
         """Return the result for an error message from the server."""
-        failure = Failure.UNAVAILABLE if is_unavailable else Failure.LOGIN if self.connection is None else Failure.QUERY
+        failure = (
+            Failure.UNAVAILABLE if is_unavailable else Failure.LOGIN_FAILED if self.connection is None else Failure.QUERY_FAILED
+        )
         return Result(failure, self.quote(message))
 
     def opened(self) -> Step:
@@ -166,9 +170,9 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
         if (result.passed or result.is_desynced) and self.check.query:
             rows = self.run_query(round(self.check.connect_timeout_s * 1000))
             if not (rows and rows[0]):
-                return Result(Failure.QUERY, "no row was returned")
+                return Result(Failure.QUERY_FAILED, "no row was returned")
             if _is_false(rows[0][0]):
-                return Result(Failure.QUERY, "the first value is false, 0, empty or NULL")
+                return Result(Failure.QUERY_FAILED, "the first value is false, 0, empty or NULL")
         return result
 
     def _failure(self, error: BaseException) -> Result:
@@ -182,10 +186,10 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
         if isinstance(error, ImportError):
             return Result.not_run(f"the client library cannot load {error.name}")
         if self.connection is None:
-            return Result(Failure.REPLY, f"not a {self.product} server")
+            return Result(Failure.WRONG_REPLY, f"not a {self.product} server")
         if isinstance(error, ReadLimitExceeded):
             return Result(Failure.TOO_LARGE, f"more than {MAX_READ} bytes")
-        return Result(Failure.QUERY, f"cannot decode the result: {self.quote(str(error))}")
+        return Result(Failure.QUERY_FAILED, f"cannot decode the result: {self.quote(str(error))}")
 
 
 def _is_false(value: object) -> bool:

@@ -14,7 +14,7 @@ from relevo.wire import dns
 class DnsExchange(Exchange[DnsCheck]):
     """Passes on a response with RCODE 0. Datagrams that do not match the query are ignored."""
 
-    default_options = SocketOptions(Transport.DATAGRAM)
+    default_options = SocketOptions(Transport.UDP)
 
     def __init__(self, check: DnsCheck) -> None:
         super().__init__(check)

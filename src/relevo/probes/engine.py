@@ -229,7 +229,7 @@ class Engine(Generic[K]):
             outcome = connection_error_result(error)
         except Exception as error:  # a bug in one checker must not stop the polling, and with it all checks
             self.report_bug(internal_error("cannot run a health check", error))
-            outcome = Result(Failure.LOCAL, describe_exception(error))
+            outcome = Result(Failure.LOCAL_ERROR, describe_exception(error))
         if outcome is None and probe.has_progressed and probe.exchange.restarts_timeout:
             outcome = self._restart_timeout(probe)
         if outcome is not None:
@@ -251,7 +251,7 @@ class Engine(Generic[K]):
 
     def _identify_server(self, probe: ProbeSocket[K], result: Result) -> None:
         endpoint = probe.exchange.check.connect
-        if result.failure is Failure.REFUSED:  # another program may listen there next
+        if result.failure is Failure.CONNECTION_REFUSED:  # another program may listen there next
             self._banning.forget(endpoint)
         elif result.passed and isinstance(probe.exchange, UnidentifiedExchange) and self._banning.is_due(endpoint):
             self._epoll.unregister(probe.descriptor)  # closing does not do that while a duplicate is open

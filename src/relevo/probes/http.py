@@ -243,7 +243,7 @@ class _StrictReader:
             if self.status and not data:  # as in keepalived, the digest or regex decides whether a short body passes
                 return self.body.complete(self.status)
             if self.status:
-                raise BadResponse(Failure.PROTOCOL, "invalid body framing") from None
+                raise BadResponse(Failure.NOT_HTTP, "invalid body framing") from None
             self.invalid = True
         return None
 
@@ -304,7 +304,7 @@ class _LenientReader:
         match = _STATUS_LINE.match(self._head)
         if match is None:
             shown = bytes(self._head[:40]).decode("ascii", "replace")
-            raise BadResponse(Failure.PROTOCOL, f"the response begins with {shown!r}" if shown else "empty response")
+            raise BadResponse(Failure.NOT_HTTP, f"the response begins with {shown!r}" if shown else "empty response")
         return int(match[1])
 
     def _find_end(self) -> re.Match[bytes] | None:

@@ -87,7 +87,7 @@ class MysqlExchange(SqlExchange):
         """A Galera node without quorum accepts the login, but no client's query."""
         with contextlib.suppress(MySQLError):  # a proxy may not implement the statement
             if _lacks_quorum(self._values(_STATUS)):
-                return Result(Failure.ROLE, _WITHOUT_QUORUM, lacks_role=True)
+                return Result(Failure.WRONG_ROLE, _WITHOUT_QUORUM, lacks_role=True)
         return Result()
 
     def _check_replication(self, values: Mapping[str, str]) -> Result:
@@ -133,11 +133,13 @@ class MysqlExchange(SqlExchange):
             case MySQLError(args=[CR.CR_SSL_CONNECTION_ERROR, _]):
                 return Result(Failure.TLS, "the server does not offer TLS")
             case MySQLError(args=[CR.CR_SERVER_LOST, _]):
-                return Result(Failure.RESET)
+                return Result(Failure.CONNECTION_RESET)
             case MySQLError(args=[int(code), str(message)]):
                 return self.rejection(message, is_unavailable=code in _UNAVAILABLE)
             case ImportError(name="nacl"):
-                return Result(Failure.LOGIN, "the account uses ed25519: install PyNaCl and restart Relevo, or use another plugin")
+                return Result(
+                    Failure.LOGIN_FAILED, "the account uses ed25519: install PyNaCl and restart Relevo, or use another plugin"
+                )
         return None
 
 

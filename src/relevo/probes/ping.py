@@ -23,7 +23,7 @@ PAYLOAD: Final = 24
 class PingExchange(Exchange[PingCheck]):
     """Passes on the reply to its request. The kernel delivers only replies with this socket's identifier."""
 
-    default_options = SocketOptions(Transport.ECHO)
+    default_options = SocketOptions(Transport.ICMP_ECHO)
 
     def __init__(self, check: PingCheck) -> None:
         super().__init__(check)

@@ -43,9 +43,9 @@ WITHHELD: Final = f"{MASK} (the reply is not shown, because it may contain a sec
 
 
 class Transport(enum.Enum):
-    STREAM = "TCP"
-    DATAGRAM = "UDP"
-    ECHO = "ICMP echo"
+    TCP = "TCP"
+    UDP = "UDP"
+    ICMP_ECHO = "ICMP echo"
     """Echo requests and replies. The kernel sets the identifier and the checksum, and requires no privilege (icmp(7))."""
 
 
@@ -57,7 +57,7 @@ class SocketOptions(msgspec.Struct, frozen=True):
     handshake, so that the server application never sees the connection. With ``close_notify`` TLS ends with that alert.
     """
 
-    transport: Transport = Transport.STREAM
+    transport: Transport = Transport.TCP
     tls: bool = False
     server_name: str = ""
     verify: bool = False
@@ -139,11 +139,11 @@ class Exchange(Generic[C]):
 
     def closed(self) -> Step:
         """Handle the end of the stream."""
-        return Result(Failure.RESET, "the server closed the connection")
+        return Result(Failure.CONNECTION_RESET, "the server closed the connection")
 
     def reset(self) -> Step:
         """Handle a TCP reset."""
-        return Result(Failure.RESET)
+        return Result(Failure.CONNECTION_RESET)
 
     def handshake_aborted(self) -> Result | None:
         """Handle a connection that the server has ended during the TLS handshake; ``None`` reports the error of TLS or TCP."""

@@ -176,7 +176,7 @@ class ProbeSocket(Generic[K]):
         self.interest = _IN
         options = self.exchange.socket_options
         if self.exchange.check.proxy_protocol:  # before TLS begins: the header is not encrypted
-            self._send_proxy_header(stream=options.transport is Transport.STREAM)
+            self._send_proxy_header(stream=options.transport is Transport.TCP)
         if self.exchange.awaits_data:
             self.awaits_data = True
             return self._advance(self.exchange.first_message())
@@ -184,7 +184,7 @@ class ProbeSocket(Generic[K]):
             context = self._contexts.context(verify=options.verify, check_name=bool(options.server_name))
             self._tls = TlsConnection(context, options.server_name)
             return self._handshake()
-        self.has_progressed = options.transport is Transport.STREAM
+        self.has_progressed = options.transport is Transport.TCP
         return self._advance(self.exchange.opened())
 
     def _send_proxy_header(self, *, stream: bool) -> None:
@@ -202,7 +202,7 @@ class ProbeSocket(Generic[K]):
 
     def _receive(self) -> Outcome:
         assert self._sock is not None
-        stream = self.exchange.socket_options.transport is Transport.STREAM
+        stream = self.exchange.socket_options.transport is Transport.TCP
         try:
             data = self._sock.recv(READ_SIZE if stream else MAX_DATAGRAM)
         except BlockingIOError:
@@ -314,13 +314,13 @@ _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
 def _socket(options: SocketOptions, ipv6: bool) -> socket.SocketType:
     """Open a raw ``SocketType``, without the Python wrapper ``socket.socket``: thousands are opened per second."""
     family = socket.AF_INET6 if ipv6 else socket.AF_INET
-    if options.transport is Transport.DATAGRAM:
+    if options.transport is Transport.UDP:
         sock = socket.SocketType(family, _DATAGRAM)
         if options.all_icmp_errors:
             level, option = (socket.IPPROTO_IPV6, _IPV6_RECVERR) if ipv6 else (socket.IPPROTO_IP, _IP_RECVERR)
             sock.setsockopt(level, option, 1)
         return sock
-    if options.transport is Transport.ECHO:
+    if options.transport is Transport.ICMP_ECHO:
         return socket.SocketType(family, _DATAGRAM, socket.IPPROTO_ICMPV6 if ipv6 else socket.IPPROTO_ICMP)
     sock = socket.SocketType(family, _STREAM)
     if not options.server_first:
@@ -351,24 +351,24 @@ _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, er
 def connection_error_result(error: OSError) -> Result:
     match error:  # Python picks the subclass by errno: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
         case ConnectionRefusedError():
-            return Result(Failure.REFUSED)
+            return Result(Failure.CONNECTION_REFUSED)
         case ssl.SSLCertVerificationError():
             return Result(Failure.TLS, f"certificate: {error.verify_message}")
         case ssl.SSLError():
             return Result(Failure.TLS, error.reason or "handshake failed")
         case ConnectionError():
-            return Result(Failure.RESET)
+            return Result(Failure.CONNECTION_RESET)
         case TimeoutError():
             return Result(Failure.TIMEOUT, "the connection timed out in the kernel")
         case OSError() if error.errno in _UNREACHABLE:
             return Result(Failure.UNREACHABLE, error.strerror or "", local=error.errno in _LOCAL)
         case _:
-            return Result(Failure.LOCAL, error.strerror or str(error))
+            return Result(Failure.LOCAL_ERROR, error.strerror or str(error))
 
 
 def open_error_result(error: OSError, exchange: Exchange[Any]) -> Result:
     """Return the result of a probe whose socket could not be opened."""
-    if isinstance(error, PermissionError) and exchange.socket_options.transport is Transport.ECHO:
+    if isinstance(error, PermissionError) and exchange.socket_options.transport is Transport.ICMP_ECHO:
         return Result.not_run("net.ipv4.ping_group_range does not allow echo requests")
     if isinstance(error, PermissionError) and exchange.check.fwmark:
         return Result.not_run("fwmark requires CAP_NET_ADMIN, which is not available with this data plane")

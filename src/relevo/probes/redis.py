@@ -61,7 +61,7 @@ class RedisExchange(DatabaseExchange[RedisCheck]):
             return replace(self._role_result, detail=detail)
         if line.startswith(b"-"):
             is_login = line.startswith(_LOGIN_ERRORS) or (self._command == b"AUTH" and b"max number of clients" not in line)
-            return Result(Failure.LOGIN if is_login else Failure.UNAVAILABLE, self.quote(line[1:]))
+            return Result(Failure.LOGIN_FAILED if is_login else Failure.UNAVAILABLE, self.quote(line[1:]))
         match self._command, line:
             case b"AUTH", b"+OK":
                 return self._request(b"PING")
@@ -72,7 +72,7 @@ class RedisExchange(DatabaseExchange[RedisCheck]):
                     return b""
                 fields = dict(re.findall(r"(?m)^(\w+):([-\w]+)", rest.decode("ascii", "replace")))
                 return self._evaluate_info(fields) if self._command == b"INFO" else self._evaluate_cluster(fields)
-        return Result(Failure.REPLY, f"not a Redis server: the reply begins with '{self.quote(line)}'")
+        return Result(Failure.WRONG_REPLY, f"not a Redis server: the reply begins with '{self.quote(line)}'")
 
     def _evaluate_info(self, fields: dict[str, str]) -> Step:
         role = fields.get("role", "none")

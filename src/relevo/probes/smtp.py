@@ -37,7 +37,7 @@ class SmtpExchange(Exchange[SmtpCheck]):
             if len(self._buffer) > MAX_REPLY:
                 return Result(Failure.TOO_LARGE, f"more than {MAX_REPLY} bytes after {self._steps[0][0]}")
             if b"\n" in self._buffer and not self._buffer[:3].isdigit():
-                return Result(Failure.REPLY, f"the reply begins with {self._buffer[:40].decode('ascii', 'replace')!r}")
+                return Result(Failure.WRONG_REPLY, f"the reply begins with {self._buffer[:40].decode('ascii', 'replace')!r}")
             return b""
         step_name, code, command = self._steps.pop(0)
         if code and reply[2] != code:
@@ -52,5 +52,5 @@ class SmtpExchange(Exchange[SmtpCheck]):
         if len(self._steps) == 1:
             return Result(detail="mail server")
         if self._buffer:
-            return Result(Failure.RESET, f"the server closed the connection after {self._steps[0][0]}")
+            return Result(Failure.CONNECTION_RESET, f"the server closed the connection after {self._steps[0][0]}")
         return super().closed()

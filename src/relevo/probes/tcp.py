@@ -103,7 +103,7 @@ class StepsExchange(Exchange[TcpCheck]):
             return any(pattern.search(form) is not None for form in forms)
         return encode_lossless(step.expect) in self._reply
 
-    def _mismatch(self, failure: Failure = Failure.REPLY) -> Result:
+    def _mismatch(self, failure: Failure = Failure.WRONG_REPLY) -> Result:
         step = self.check.steps[self._done]
         expected = escape_line(step.regex or step.expect)
         return Result(failure, f"step {self._done + 1} expected '{expected}', received '{self.quote(self._reply)}'")

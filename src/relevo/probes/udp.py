@@ -14,7 +14,7 @@ MAX_QUOTED = 32
 class UdpExchange(Exchange[UdpCheck]):
     """Passes if no ICMP error arrives before the timeout, unless a reply is required."""
 
-    default_options = SocketOptions(Transport.DATAGRAM, all_icmp_errors=True)
+    default_options = SocketOptions(Transport.UDP, all_icmp_errors=True)
 
     def opened(self) -> Step:
         return self.check.payload
@@ -25,10 +25,12 @@ class UdpExchange(Exchange[UdpCheck]):
         if not check.require_reply or not check.reply:
             return Result()
         if not check.min_reply_length <= len(data) <= check.max_reply_length:
-            return Result(Failure.REPLY, f"{len(data)} bytes, expected {check.min_reply_length} to {check.max_reply_length}")
+            return Result(
+                Failure.WRONG_REPLY, f"{len(data)} bytes, expected {check.min_reply_length} to {check.max_reply_length}"
+            )
         ignored = check.ignored or bytes(len(check.reply))
         if any((byte ^ declared) & ~mask for byte, declared, mask in zip(data, check.reply, ignored, strict=False)):
-            return Result(Failure.REPLY, f"the reply begins with {data[:MAX_QUOTED].hex()}")
+            return Result(Failure.WRONG_REPLY, f"the reply begins with {data[:MAX_QUOTED].hex()}")
         return Result()
 
     def expired(self) -> Result:

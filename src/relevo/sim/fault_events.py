@@ -105,7 +105,7 @@ class Event(msgspec.Struct, frozen=True):
     """A fault on ``node`` that starts at second ``at``. ``subject`` is a link, a tracker or a VIP."""
 
     at: float
-    fault: Fault = msgspec.field(name="trouble")
+    fault: Fault
     node: str
     lasts_s: float = 0.0
     subject: str = ""

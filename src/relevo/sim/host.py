@@ -359,7 +359,7 @@ class Host(HostNetwork):
             case Log():
                 self.log.append(effect)
             case RaiseProblem() | ClearProblem():
-                self.log += self._problems.receive("director", effect, self.simulation.now)
+                self.log += self._problems.receive("vrrp", effect, self.simulation.now)
             case do.InstanceChanged() | do.InstanceContested() | do.GroupChanged():
                 self.events.append(effect)
             case do.LocalAddresses():

@@ -20,9 +20,9 @@ from relevo.sim.fault_injection import SimulatedCluster
 class OutageKind(enum.StrEnum):
     """The kind of an outage. The values appear in JSON."""
 
-    NONE = "no_master"
+    NO_MASTER = "no_master"
     """Clients reach no node that has the VIP, although they reach one that could have it."""
-    TWO = "two_masters"
+    TWO_MASTERS = "two_masters"
 
 
 class Outage(msgspec.Struct):
@@ -92,8 +92,8 @@ class OutageTracker:
         sim = self._sim
         holders = [node for node in router.instances if sim.has_vip(node, router) and sim.has_carrier(node, router)]
         if len(holders) > 1:
-            return OutageKind.TWO
+            return OutageKind.TWO_MASTERS
         reached = [node for node in router.instances if sim.reaches_clients(node, router)]
         if not any(node in reached for node in holders) and any(sim.is_candidate(node, router) for node in reached):
-            return OutageKind.NONE
+            return OutageKind.NO_MASTER
         return None

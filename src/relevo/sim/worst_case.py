@@ -3,7 +3,7 @@
     report = WorstCaseReport(list(cluster.nodes), not_known(cluster))
     for seed in range(100):
         report.add(cluster, seed)
-    report.costs["crash"][OutageKind.NONE].longest_s    # the longest time without a master after a crash
+    report.costs["crash"][OutageKind.NO_MASTER].longest_s    # the longest time without a master after a crash
 
 ``relevo simulate --json`` prints a ``WorstCaseReport``, so its field names, including nested ones, are a stable interface.
 """
@@ -147,7 +147,7 @@ def not_known(cluster: Cluster) -> list[str]:
         if not any(router.instances.get(name) is instance for router in cluster.routers)
     ]
     has_heartbeats = any(node.heartbeat_link() for node in cluster.nodes.values())
-    directors = "your directors: addresses are assigned in file order, every gateway replies, and a fence_script succeeds at once"
+    directors = "your nodes: addresses are assigned in file order, every gateway replies, and a fence_script succeeds at once"
     return [
         *unshared,
         "your scripts: none is run; trackers and BFD are up until a fault is injected, and their detection time is not included",

@@ -31,7 +31,7 @@ _QUORUM_STOPPING: Final = 3
 _AUTHENTICATION_ERRORS: Final[Mapping[str, int]] = {
     AdvertDropReason.AUTHENTICATION_TYPE: 2,
     AdvertDropReason.AUTHENTICATION: 3,
-    AdvertDropReason.SEQUENCE: 3,
+    AdvertDropReason.SEQUENCE_NUMBER: 3,
 }
 """``vrrpTrapAuthErrorType`` by the reason for a dropped advert: a type mismatch, or a failure."""
 _SERVICE_COLUMNS: Final = ("Type", "NameOfGroup", "FwMark", "AddrType", "Address", "Port")

@@ -24,7 +24,7 @@ _NAMES_NEW_MASTER: Final = (
 )
 """Reasons for leaving MASTER state whose first value is the address of the new master."""
 _SIGNIFICANCE: Final = (
-    (EventKind.DAEMON, EventState.CRASHED),
+    (EventKind.DAEMON, EventState.HAD_CRASHED),
     (EventKind.INSTANCE, EventState.DUPLICATE_VIP),
     (EventKind.SERVICE, EventState.DOWN),
     (EventKind.PROBLEM, EventState.CRITICAL),
@@ -118,7 +118,7 @@ def _moves(events: Sequence[Event]) -> Iterator[_Move]:
             states.clear()  # the time at which a crashed daemon lost its VIPs is unknown
         if event.kind is not EventKind.INSTANCE or event.state == EventState.DUPLICATE_VIP:
             continue
-        previous, states[event.name], reason = states.get(event.name), event.state, event.structured_reason
+        previous, states[event.name], reason = states.get(event.name), event.state, event.why
         stepped_down = previous == EventState.MASTER and event.state in (EventState.BACKUP, EventState.FAULT, EventState.STOP)
         if event.state == EventState.MASTER and reason and reason.kind in TAKEOVERS:
             yield _Move(event.at, event.name, master_of(reason), "", reason)

@@ -330,7 +330,7 @@ def _keepalived(writer: MetricsWriter, snapshot: Snapshot) -> None:
         results = {labels(name=tracker.name): tracker.value for tracker in router.trackers if tracker.kind == "script"}
         passing += [(series, 0 not in results.values()) for series in address_labels]
         scripts |= {series: result or 0 for series, result in results.items()}
-    writer.gauge("keepalived_up", "Status", unlabelled(not snapshot.missing_reason("director")))
+    writer.gauge("keepalived_up", "Status", unlabelled(not snapshot.missing_reason("vrrp")))
     writer.gauge("keepalived_vrrp_state", "State of vrrp", states)
     writer.gauge("keepalived_vrrp_excluded_state", "State of vrrp with excluded VIP", excluded_states)
     writer.gauge("keepalived_exporter_check_script_status", "Check Script status for each VIP", passing)

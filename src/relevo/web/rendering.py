@@ -24,7 +24,6 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from relevo.errors import ControlError
 from relevo.host.files import release_archive
-from relevo.observe.event_history import EVENT_LABELS
 from relevo.observe.explain import format_duration
 from relevo.web import formatting
 from relevo.web.access_control import COOKIE, AccessPolicy, Permission
@@ -88,7 +87,7 @@ class Templates:
         self._environment.filters.update(
             count=formatting.count, bandwidth=formatting.bandwidth, latency=formatting.latency, percent=formatting.percent
         )
-        self._environment.globals.update(static=self._static_url, EVENT_LABELS=EVENT_LABELS, RANGES=RANGES)
+        self._environment.globals.update(static=self._static_url, RANGES=RANGES)
         self.version = sha256(b"".join([*self.static.values(), *map(str.encode, sources.values())])).hexdigest()[:8]
         for name in sources:  # compiled while modules can still be imported
             self._environment.get_template(name)

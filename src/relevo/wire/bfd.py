@@ -53,7 +53,7 @@ class BfdDropReason(enum.StrEnum):
     """My Discriminator is 0, or Your Discriminator is 0 in a state that requires one."""
     HOPS = "hops"
     """The packet crossed more hops than the session allows."""
-    UNKNOWN = "unknown_session"
+    UNKNOWN_SESSION = "unknown_session"
 
 
 class ControlPacket(msgspec.Struct, frozen=True):

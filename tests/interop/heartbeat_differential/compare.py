@@ -89,7 +89,7 @@ def _final_differences(scenario: Scenario, record: Record) -> Iterator[tuple[str
         if len(holders) != 1:
             yield "masters", f"{vip} ends with {len(holders)} masters"
     for node, status in record.status.items():
-        if scenario.witness == "silent" and "witness" not in json.dumps(status["conditions"]).lower():
+        if scenario.witness == "silent" and "witness" not in json.dumps(status["raised_problems"]).lower():
             yield "status", f"the status of {node} does not report the silent witness"
         if status["balancer"] and status["balancer"]["plane_attachments"]:
             yield "data plane", f"{node} has loaded the {status['balancer']['plane']} data plane without a virtual server"

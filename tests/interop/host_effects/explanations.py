@@ -194,7 +194,7 @@ EXPLAINS: Final[dict[Extension, Callable[[Case], bool]]] = {
 def _is_own(case: Case) -> bool:
     """The VRRP process has a socket that receives the ARP packets of other hosts, in order to report address conflicts."""
     difference = case.difference
-    if case.adds(Kind.PROCESS) or case.adds(Kind.PACKET_SOCKET, "of relevo-director"):
+    if case.adds(Kind.PROCESS) or case.adds(Kind.PACKET_SOCKET, "of relevo-vrrp"):
         return case.is_running
     directories = tuple(f"{DIRECTORY}/{difference.node}/{name}/" for name in ("run", "state"))
     return case.adds(Kind.FILE) and difference.name.startswith(directories)

@@ -95,7 +95,7 @@ class Attachments:
     def _command_ended(self, machine: AttachmentMachine, step: Step) -> None:
         if machine is not self._machine:
             return
-        if step is Step.ATTACH:
+        if step is Step.ATTACH_SCRIPT:
             self._provider.request(self._node)
             machine.receive(AttachEnded(), self._node.now)
         else:

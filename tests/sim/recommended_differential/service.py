@@ -71,7 +71,7 @@ class Service:
 
     def _answer(self, finish: Callable[[Result], None]) -> None:
         if self.fault is Fault.KILLED:
-            result = Result(Failure.REFUSED)
+            result = Result(Failure.CONNECTION_REFUSED)
         elif self.fault is Fault.PAUSED or self._is_full:
             self._queued.append(partial(self._answer, finish))
             return

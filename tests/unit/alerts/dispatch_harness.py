@@ -85,7 +85,7 @@ def configuration(**globals_: Any) -> Configuration:
         ),
         sync_groups=(
             SyncGroup(name="VG_1", members=("VI_1", "QUIET"), smtp_alert=True, notify=scripts("g")),
-            SyncGroup(name="SILENT", members=("VI_1",)),
+            SyncGroup(name="UNREACHABLE", members=("VI_1",)),
         ),
         virtual_servers=(
             VirtualServer(

@@ -83,7 +83,7 @@ def test_no_email_faults_suppresses_only_the_fault_email() -> None:
 def test_no_email_without_smtp_alert_or_for_unknown_objects(harness: Harness) -> None:
     harness.dispatcher.receive(InstanceChanged("QUIET", "MASTER", 100, because("")))
     harness.dispatcher.receive(InstanceChanged("UNKNOWN", "MASTER", 100, because("")))
-    harness.dispatcher.receive(GroupChanged("SILENT", "MASTER"))
+    harness.dispatcher.receive(GroupChanged("UNREACHABLE", "MASTER"))
     harness.dispatcher.receive(GroupChanged("UNKNOWN", "MASTER"))
     harness.dispatcher.receive(ServerChanged(SERVICE, "[10.9.9.9]:tcp:80", True, True, "TCP_CHECK", because("")))
     harness.dispatcher.receive(ServerChanged("[192.0.2.99]:tcp:80", A, True, True, "TCP_CHECK", because("")))
@@ -267,7 +267,7 @@ def test_every_change_is_recorded_once(harness: Harness) -> None:
         ("service", SERVICE, "DOWN", "total weight 0, quorum 2", ""),
         ("server", SERVICE, "DOWN", "TCP_CHECK: timeout", A),
         ("server", SERVICE, "check up", "PING_CHECK", B),
-        ("instance", "VI_1", "CONTESTED", "host 02:00:00:00:00:01 also uses VIP 192.0.2.1", ""),
+        ("instance", "VI_1", "DUPLICATE VIP", "host 02:00:00:00:00:01 also uses VIP 192.0.2.1", ""),
     ]
 
 

@@ -78,10 +78,10 @@ def in_background(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.mark.parametrize(("facility", "number"), [("", 3), ("user", 1), ("local6", 22), ("6", 22)])
 def test_syslog_gets_facility_severity_time_and_process(syslog: Syslog, facility: str, number: int) -> None:
     syslog.start()
-    assert Journal(console=False, facility=facility).write("hello", Severity.WARNING, "director")
+    assert Journal(console=False, facility=facility).write("hello", Severity.WARNING, "vrrp")
     (line,) = syslog.lines()
     stamp = r"[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d"
-    assert re.fullmatch(rf"<{number * 8 + 4}>{stamp} Relevo_director\[{os.getpid()}\]: hello", line)
+    assert re.fullmatch(rf"<{number * 8 + 4}>{stamp} Relevo_vrrp\[{os.getpid()}\]: hello", line)
 
 
 @pytest.mark.usefixtures("in_background")
@@ -124,9 +124,9 @@ def test_keepalived_tags_are_used_also_under_systemd(
     stream = os.fstat(pipe[1])
     monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
     log = Journal(console=True, as_keepalived=Processes())
-    for process in "director", "balancer", "web", "":
+    for process in "vrrp", "balancer", "web", "":
         log.write("hello", process=process)
-    Journal(console=False, as_keepalived=Processes(net_namespace="blue", instance="a")).write("hello", process="director")
+    Journal(console=False, as_keepalived=Processes(net_namespace="blue", instance="a")).write("hello", process="vrrp")
     tags = [line.partition("[")[0].split()[-1] for line in syslog.lines()]
     assert tags == ["Keepalived_vrrp", "Keepalived_healthcheckers", "Keepalived", "Keepalived", "Keepalived_vrrp_blue_a"]
 

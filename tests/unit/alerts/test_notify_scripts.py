@@ -108,12 +108,12 @@ def test_log_gives_reason_for_script_failure(tmp_path: Path) -> None:
     dying = script(tmp_path, "dying", "kill -KILL $$")
     not_executable = script(tmp_path, "plain", "exit 0")
     Path(not_executable.argv[0]).chmod(0o644)
-    no_program = script(tmp_path, "no-program", "")
-    Path(no_program.argv[0]).write_bytes(b"no program\0")
+    no_vrrp_daemon = script(tmp_path, "no-program", "")
+    Path(no_vrrp_daemon.argv[0]).write_bytes(b"no program\0")
     missing = Script((str(tmp_path / "missing"),))
     null = Script((str(tmp_path / "fail\0ing"),))
     good = script(tmp_path, "good", "exit 0")
-    notifier, lines = run(*((s, ()) for s in (failing, dying, not_executable, no_program, missing, null, good)))
+    notifier, lines = run(*((s, ()) for s in (failing, dying, not_executable, no_vrrp_daemon, missing, null, good)))
     assert lines == [
         f"script {tmp_path}/failing: exited with status 3",
         f"script {tmp_path}/dying: killed by signal 9",

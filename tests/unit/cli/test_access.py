@@ -56,7 +56,7 @@ def changes(monkeypatch: pytest.MonkeyPatch) -> list[schema.Access]:
         return AccessListSummary(
             denied=1,
             ended=TerminatedConnections(clients=3, connections=7),
-            everybody_denied=("IPv4",) * ("0.0.0.0/0" in request.deny),
+            all_clients_denied=("IPv4",) * ("0.0.0.0/0" in request.deny),
         )
 
     monkeypatch.setattr(access, "request_daemon", answer)

@@ -67,7 +67,7 @@ def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Runnin
     assert (running.file.read_text(), Kind.ROLLED_BACK in kinds()) == (bad, True)
     assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
     *_, done = (event for event in running.request(schema.Events()).events if event.kind == "reload")
-    assert translate_message(done.structured_reason or done.reason, "es").startswith("cambios: ")
+    assert translate_message(done.why or done.reason, "es").startswith("cambios: ")
     assert f"real_servers {SECOND}:{served_port}" in done.reason
     assert running.relevo("reload", "--rollback").out == ""
     assert f"delete server {SECOND}" in running.relevo("reload", "--force").out

@@ -34,7 +34,7 @@ def recording(instance: VrrpInstance = INSTANCE, until: float = 10.0) -> bytes:
     host.attach("eth0", "lan")
     host.start(Configuration(vrrp_instances=(instance,)))
     simulation.run(until)
-    return encode_recording({"director": host.recording}, __version__, "lb1", until)
+    return encode_recording({"vrrp": host.recording}, __version__, "lb1", until)
 
 
 def run(*words: str, before: str = "pass") -> subprocess.CompletedProcess[str]:

@@ -41,8 +41,8 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
         (InstanceChanged("V", "FUTURE", 150, REASON), "instance | V | FUTURE | why"),
         (GroupChanged("G", "FUTURE"), "group | G | FUTURE"),
         (SessionChanged("B", up=True), "bfd | B | UP"),
-        (PeerChanged("10.0.0.2", "lb2", heard=True), "director | lb2 (10.0.0.2) | HEARD"),
-        (PeerChanged("10.0.0.2", "", heard=False, reason=REASON), "director | 10.0.0.2 | SILENT | why"),
+        (PeerChanged("10.0.0.2", "lb2", heard=True), "director | lb2 (10.0.0.2) | REACHABLE"),
+        (PeerChanged("10.0.0.2", "", heard=False, reason=REASON), "director | 10.0.0.2 | UNREACHABLE | why"),
         (ServerChanged("web", "a", up=False, transition=True, check="TCP", reason=REASON), "server | web | a | DOWN | TCP: why"),
         (ServerChanged("web", "a", up=True, transition=False, check="TCP", reason=None), "server | web | a | check up | TCP"),
         (ServerChanged("web", "a", up=False, transition=False, check="T", reason=None), "server | web | a | check down | T"),
@@ -66,8 +66,10 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
 def test_decision_is_converted_to_an_event(what: Any, event: str) -> None:
     first, second = events_of([ReplayEvent("balancer", 7.0, what)] * 2)
     assert " | ".join(filter(None, (first.kind, first.name, first.server, first.state, first.reason))) == event
-    assert (first.number, second.number, first.at, bool(first.structured_reason)) == (1, 2, 7.0, "why" in event)
+    assert (first.number, second.number, first.at, bool(first.why)) == (1, 2, 7.0, "why" in event)
 
 
 def test_stored_state_is_printed_with_its_label() -> None:
-    assert format_event(Event(number=1, at=0.0, kind=EventKind.DIRECTOR, name="lb2", state="SILENT")).endswith("lb2  UNREACHABLE")
+    assert format_event(Event(number=1, at=0.0, kind=EventKind.DIRECTOR, name="lb2", state="UNREACHABLE")).endswith(
+        "lb2  UNREACHABLE"
+    )

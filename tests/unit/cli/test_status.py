@@ -199,7 +199,7 @@ DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
      "yet; 1 failed check, 0 state changes"),
     (shown(server(1, handshakes=Handshakes(failed=2), checks=(replace(AWAITED, last_at=NOW, last_result="ok"),))),
      "10.0.0.1:80 UP 1 0 - 0 - -/- handshakes: 2 failed, 0 refused; TCP_CHECK ok, 0.0 s ago"),
-    (shown(server(1, checks=(replace(AWAITED, structured_reason=Reason(ReasonKind.CHECK_NOT_RUN, ("x",)),
+    (shown(server(1, checks=(replace(AWAITED, why=Reason(ReasonKind.NOT_RUN, ("x",)),
            last_result="not run: x"),))),
      "10.0.0.1:80 UP 1 0 - 0 - -/- TCP_CHECK not run: x"),
 ]  # fmt: skip

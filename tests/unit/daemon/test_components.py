@@ -41,7 +41,7 @@ def test_entry_creates_its_component(entry, tmp_path):
     ("text", "plane", "expected"),
     [
         ("", "proxy", []),
-        ("vrrp_instance VI {\n interface lo\n virtual_router_id 1\n}\n", "ipvs", ["director"]),
+        ("vrrp_instance VI {\n interface lo\n virtual_router_id 1\n}\n", "ipvs", ["vrrp"]),
         (SERVICE.format("real_server 10.0.0.1 80 {\n}"), "ipvs", ["balancer"]),
         (SERVICE.format("real_server 10.0.0.1 80 {\n}"), "proxy", ["proxy", "balancer"]),
         (SERVICE.format("discover dns web.example\n real_server * 80 {\n}"), "ipvs", ["balancer", "discovery"]),
@@ -49,7 +49,7 @@ def test_entry_creates_its_component(entry, tmp_path):
         (
             "global_defs {\n enable_dbus\n}\nvrrp_instance VI {\n interface lo\n virtual_router_id 1\n}\n",
             "ipvs",
-            ["dbus", "director"],
+            ["dbus", "vrrp"],
         ),
         ("web {\n listen 127.0.0.1 8080\n}\n", "ipvs", ["web"]),
     ],

@@ -75,7 +75,7 @@ def problems(snapshot) -> set[tuple[Kind, str]]:
 def test_checks_and_status_continue_and_everything_is_written_after_the_thaw(image: Path, tmp_path: Path) -> None:
     """The state, the log and the run directory are all frozen."""
     disk = tmp_path / "disk"
-    stalled = {(Kind.STATE_NOT_SAVED, "state folder"), (Kind.NOT_IN_EFFECT, "log file on standard error")}
+    stalled = {(Kind.STATE_NOT_SAVED, "state directory"), (Kind.NOT_IN_EFFECT, "log file on standard error")}
 
     def scenario() -> None:
         assert mount(image, disk) == 0

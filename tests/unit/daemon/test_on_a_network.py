@@ -147,7 +147,7 @@ def test_reloads_that_add_or_remove_directors_end_in_the_state_of_a_fresh_start(
             if text == directors:  # the worker can respond before it has opened its port
                 daemon.wait_for(lambda _, daemon=daemon: state(daemon)[-1])
             fresh[text] = state(daemon)
-    assert [(roles, has_port) for roles, *_, has_port in fresh.values()] == [(["director"], False), (["director"], True)]
+    assert [(roles, has_port) for roles, *_, has_port in fresh.values()] == [(["vrrp"], False), (["vrrp"], True)]
     with RunningDaemon(tmp_path / "reloaded", directors + service(8001, FIRST, check="")) as daemon:
         daemon.wait_for(servers)
         for text in (directors, plain, directors):

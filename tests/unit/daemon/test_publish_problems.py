@@ -64,8 +64,8 @@ async def test_problems_with_one_cause_produce_one_event_and_alert_when_raised_a
     daemon.report(ClearProblem(Kind.NOTIFY_FAILED))
     await async_wait_until(lambda: len(daemon.alerts) == 2, 10)
     what = "has a failed notify script"
-    assert daemon.events() == [("VI_0", state, f"{what} (1000 affected in total): status 1") for state in ("WARNING", "OVER")]
-    assert daemon.alerts == [(f"Problem {state} - VI_0 has a script that failed", True) for state in ("WARNING", "OVER")]
+    assert daemon.events() == [("VI_0", state, f"{what} (1000 affected in total): status 1") for state in ("WARNING", "RESOLVED")]
+    assert daemon.alerts == [(f"Problem {state} - VI_0 has a failed notify script", True) for state in ("WARNING", "RESOLVED")]
 
 
 async def test_no_email_without_smtp_alert_or_for_an_email_problem(tmp_path):
@@ -83,10 +83,10 @@ async def test_lasting_snapshot_problem_is_published_and_not_duplicated(tmp_path
     daemon.state = node(reload_error="line 3")
     await async_wait_until(daemon.events, 10)
     snapshot = await daemon.snapshot()
-    assert (snapshot.raised_problems, list(snapshot.noticed_at)) == ((), [f"reload_refused {snapshot.file}"])
+    assert (snapshot.raised_problems, list(snapshot.noticed_at)) == ((), [f"reload_rejected {snapshot.file}"])
     daemon.state = node()
     await async_wait_until(lambda: len(daemon.events()) == 2, 10)
-    assert [state for _, state, _ in daemon.events()] == ["WARNING", "OVER"]
+    assert [state for _, state, _ in daemon.events()] == ["WARNING", "RESOLVED"]
 
 
 async def test_peers_learn_of_a_change_before_the_next_regular_poll_of_a_large_node(tmp_path, monkeypatch):
@@ -125,8 +125,8 @@ async def test_incidents_are_events_and_are_rate_limited_per_kind(tmp_path):
         daemon.report(Incident(f"packet {number}", kind=IncidentKind.IGNORED))
     daemon.report(Incident("restored", kind=IncidentKind.RESTORED))
     assert daemon.events()[MAX_PUBLISHED - 1 :] == [
-        ("left_out", "PAST", f"packet {MAX_PUBLISHED - 1}"),
-        ("set_right", "PAST", "restored"),
+        ("ignored", "NOTICE", f"packet {MAX_PUBLISHED - 1}"),
+        ("restored", "NOTICE", "restored"),
     ]
     assert len(daemon.lines) == 1001
 
@@ -137,4 +137,4 @@ async def test_problem_is_not_cleared_while_its_worker_is_unresponsive(tmp_path)
     await async_wait_until(daemon.events, 10)
     daemon.state = node(workers=(replace(daemon.state.workers[0], answered=False),))
     await async_wait_until(lambda: len(daemon.events()) == 2, 10)
-    assert [(name, state) for name, state, _ in daemon.events()[1:]] == [("process director", "CRITICAL")]
+    assert [(name, state) for name, state, _ in daemon.events()[1:]] == [("VRRP process", "CRITICAL")]

@@ -15,13 +15,13 @@ from relevo.model.reload import Step, StepAction
 @pytest.mark.parametrize(
     ("roles", "wanted", "expected"),
     [
-        ([], ["balancer", "director"], [(StepAction.START_PROCESS, "balancer"), (StepAction.START_PROCESS, "director")]),
+        ([], ["balancer", "vrrp"], [(StepAction.START_PROCESS, "balancer"), (StepAction.START_PROCESS, "vrrp")]),
         (
-            ["proxy", "balancer", "director"],
-            ["director"],
+            ["proxy", "balancer", "vrrp"],
+            ["vrrp"],
             [(StepAction.END_PROCESS, "proxy"), (StepAction.END_PROCESS, "balancer")],
         ),
-        (["director"], ["director"], []),
+        (["vrrp"], ["vrrp"], []),
     ],
 )
 def test_started_and_stopped_processes_are_steps(

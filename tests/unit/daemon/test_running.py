@@ -108,7 +108,7 @@ def test_reloads_start_and_stop_workers_and_notify_systemd(tmp_path: Path, port:
             expect_notifications("READY=1")
             with pytest.raises(ControlError, match="no virtual server"):
                 daemon.request(schema.Connections())
-            for text, roles in ((service(port, FIRST), {"balancer", "proxy"}), (instance(port), {"director"})):
+            for text, roles in ((service(port, FIRST), {"balancer", "proxy"}), (instance(port), {"vrrp"})):
                 daemon.file.write_text(text)
                 os.kill(daemon.pid, signal.SIGHUP)
                 expect_notifications("RELOADING=1", "READY=1")

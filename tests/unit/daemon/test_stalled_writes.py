@@ -67,10 +67,10 @@ async def test_stalled_change_is_readable_and_reported_until_it_is_written(store
         store.write(DOCUMENT, content)
         await store.wait()
         assert (store.read(DOCUMENT), store.write_error(DOCUMENT)) == (content, f"{tmp_path / DOCUMENT}: {STALLED}")
-    assert reports == [RaiseProblem(Kind.STATE_NOT_SAVED, "state folder", f"{tmp_path}: {STALLED}")]
+    assert reports == [RaiseProblem(Kind.STATE_NOT_SAVED, "state directory", f"{tmp_path}: {STALLED}")]
     await disk.resume(store._writer)
     assert ((tmp_path / DOCUMENT).read_bytes(), store.write_error(DOCUMENT)) == (b"2", "")
-    assert reports[1:] == [ClearProblem(Kind.STATE_NOT_SAVED, "state folder")]
+    assert reports[1:] == [ClearProblem(Kind.STATE_NOT_SAVED, "state directory")]
 
 
 async def test_merged_changes_add_files_before_their_index_and_remove_them_after_it(store, disk):

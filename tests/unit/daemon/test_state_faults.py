@@ -229,7 +229,7 @@ def change_everything(node: Node, daemon: RunningDaemon) -> None:
 def assert_nothing_lost_or_repeated(daemon: RunningDaemon) -> None:
     assert (overridden(daemon), discovered(daemon)) == ({B, C}, [{LISTED, RELISTED}] * 2)
     states = event_states(daemon)
-    assert (states.count("started"), states.count("stopping"), states.count("had died")) == (3, 2, 0)
+    assert (states.count("started"), states.count("stopping"), states.count("had crashed")) == (3, 2, 0)
     assert weight_after_rollback(daemon) == 3
     deliver_alerts(daemon)
     assert (count_alerts(TEST_ALERT), len(set(Webhook.received))) == (6, len(Webhook.received))
@@ -288,7 +288,7 @@ def test_stale_files_are_not_used_after_a_reboot_with_a_full_disk(tmp_path: Path
         with node.run(4) as daemon:
             wait_for_problem(daemon, Kind.OVERRIDES_LOST)
             assert (overridden(daemon), discovered(daemon)) == (set(), [set()] * 2)
-            assert "had died" not in event_states(daemon)
+            assert "had crashed" not in event_states(daemon)
             with pytest.raises(ControlError, match="the disk was full"):
                 weight_after_rollback(daemon)
 

@@ -38,7 +38,7 @@ def failing_writes():
 
 def damage_reports(path, cause):
     text = f"{path} is damaged ({cause}), and is kept as {path.name}.damaged"
-    return [Incident(text, kind=IncidentKind.IGNORED), RaiseProblem(Kind.STATE_NOT_READ, "state folder", text)]
+    return [Incident(text, kind=IncidentKind.IGNORED), RaiseProblem(Kind.STATE_NOT_READ, "state directory", text)]
 
 
 @pytest.mark.parametrize(("content", "intact", "count"), [(b"1\n{\n2\n", b"1\n2\n", "1 of its 3"), (b"{\n", None, "1 of its 1")])
@@ -114,13 +114,13 @@ def test_files_are_not_rotated_while_a_change_is_pending(store, tmp_path, pendin
 def test_failed_writes_share_one_problem_and_one_timer(store, tmp_path, reports, timers):
     with failing_writes():
         store.write(DOCUMENT, b"1")
-        assert reports == [RaiseProblem(Kind.STATE_NOT_SAVED, "state folder", store.write_error(DOCUMENT))]
+        assert reports == [RaiseProblem(Kind.STATE_NOT_SAVED, "state directory", store.write_error(DOCUMENT))]
         store.write(LINES, b"2\n")
         ((delay_s, retry),) = timers
         retry()
     assert (delay_s, len(timers), len(reports)) == (5, 2, 1)
     retry()
-    assert reports[-1] == ClearProblem(Kind.STATE_NOT_SAVED, "state folder")
+    assert reports[-1] == ClearProblem(Kind.STATE_NOT_SAVED, "state directory")
     assert [(tmp_path / name).read_bytes() for name in (DOCUMENT, LINES)] == [b"1", b"2\n"]
 
 

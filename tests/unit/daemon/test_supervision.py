@@ -66,9 +66,9 @@ def test_workers_and_scripts_are_supervised_without_the_optional_functions(
         monkeypatch.setattr(libc, "pidfd_open", not_implemented)
     (port,) = free_ports(1)
     with RunningDaemon(tmp_path, f"web {{\nlisten 127.0.0.1 {port}\n}}\n" + SCRIPT + instance(served_port, TRACK)) as daemon:
-        killed = pid_of(daemon.wait_for_state("MASTER"), "director")
+        killed = pid_of(daemon.wait_for_state("MASTER"), "vrrp")
         os.kill(killed, signal.SIGKILL)
-        daemon.wait_for(lambda snapshot: pid_of(snapshot, "director") != killed and snapshot.vrrp.instances)
+        daemon.wait_for(lambda snapshot: pid_of(snapshot, "vrrp") != killed and snapshot.vrrp.instances)
         urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=TIMEOUT_S).close()
         assert daemon.relevo("stop").status == 0
     assert "did not exit in time" not in daemon.log()

@@ -181,11 +181,11 @@ async def test_stop_completes_despite_errors_and_removes_the_vips(
     supervisor = supervisor_in(tmp_path)
     vrrp = supervisor.find(VrrpComponent)
     vrrp._placed = frozenset({(1, "192.0.2.1", 32)})  # left by a VRRP process that was killed
-    monkeypatch.setattr(vrrp, "on_give_up", lambda: given_up.append("director"))
+    monkeypatch.setattr(vrrp, "on_give_up", lambda: given_up.append("vrrp"))
     if fails:
         monkeypatch.setattr(supervisor.find(TrackersComponent), "shutdown", fail)
     assert await _stopped(supervisor) == (EXIT_FAILED if fails else 0)
-    assert given_up == ["director"]
+    assert given_up == ["vrrp"]
 
 
 async def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,11 +222,11 @@ async def test_pid_file_is_removed_even_if_draining_fails(tmp_path: Path, monkey
 
 def test_pid_file_that_is_a_fifo_is_preserved(tmp_path: Path) -> None:
     daemon, pipe = FakeDaemon(tmp_path), tmp_path / "pipe"
-    daemon.options = Options("-", tmp_path, tmp_path, pid_files={"main": pipe, "director": tmp_path / "pid"})
+    daemon.options = Options("-", tmp_path, tmp_path, pid_files={"main": pipe, "vrrp": tmp_path / "pid"})
     component = PidFiles(daemon)
     os.mkfifo(pipe)
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
-    for number, name in enumerate(("main", "director", "balancer")):
+    for number, name in enumerate(("main", "vrrp", "balancer")):
         component.receive(ProcessStarted(name, number))
     assert (os.read(reader, 9), (tmp_path / "pid").read_text()) == (b"0\n", "1\n")
     os.close(reader)
@@ -239,7 +239,7 @@ async def test_reload_event_counts_and_lists_the_changes(tmp_path: Path) -> None
     changes = differences(Configuration(), Configuration(global_defs=GlobalDefs(router_id="new")))
     supervisor._report_reloaded(Reloaded(changes=changes), "file")
     (event,) = supervisor.history_store.history.latest(9)
-    assert (event.kind, event.state, event.structured_reason) == (
+    assert (event.kind, event.state, event.why) == (
         "reload",
         "done",
         Reason(ReasonKind.RELOADED, ("1", "0", '~ global_defs router_id: "" → new')),

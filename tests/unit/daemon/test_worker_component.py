@@ -142,7 +142,7 @@ async def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, m
     monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
     monkeypatch.setattr(component, "entry_point", lambda: lambda sock: signal.pause())
     component.start()
-    assert daemon.news[0] == WorkerGivenUp("director")
+    assert daemon.news[0] == WorkerGivenUp("vrrp")
     async with asyncio.timeout(10):
         while component.process is None:
             await asyncio.sleep(0.01)
@@ -265,7 +265,7 @@ async def test_each_exit_is_logged_with_its_cause_and_only_unplanned_ones_are_fl
         await asyncio.sleep(0.1)
     assert daemon.lines[0] == f"VRRP process {reason}: restarting it"
     assert [problem.kind for problem in daemon.problems.active()] == ([] if reason == "was rebuilt" else [Kind.FLAPPING])
-    events = [(EventKind.WORKER, "director", state) for state in (EventState.ENDED, EventState.RESTARTED)]
+    events = [(EventKind.WORKER, "vrrp", state) for state in (EventState.ENDED, EventState.RESTARTED)]
     assert [call.args for call in daemon.history_store.add.mock_calls] == events * worker_component.MAX_DEATHS
 
 

@@ -26,14 +26,14 @@ class Provider:
         self.machine = AttachmentMachine(AddressProvider(), 0.0, is_master=True)
         self.is_here = False
         self.accepts = self.answers = True
-        self.calls = {Step.ATTACH: [], Step.CHECK: []}
+        self.calls = {Step.ATTACH_SCRIPT: [], Step.CHECK_SCRIPT: []}
 
     def run(self, until):
         while (now := self.machine.deadline()) <= until:
             step = self.machine.expire(now)
             assert self.machine.deadline() is None
             self.calls[step].append(now)
-            if step is Step.CHECK:
+            if step is Step.CHECK_SCRIPT:
                 self.machine.receive(CheckEnded(self.is_here) if self.answers else CheckEnded(None, "timed out"), now)
             else:
                 self.is_here |= self.accepts
@@ -44,7 +44,7 @@ class Provider:
 def test_new_master_attaches_once_and_checks_at_a_falling_rate():
     provider = Provider()
     assert provider.run(100) is Attachment.ATTACHED
-    assert provider.calls == {Step.ATTACH: [0], Step.CHECK: [0, 2, 6, 14, 30, 60, 90]}
+    assert provider.calls == {Step.ATTACH_SCRIPT: [0], Step.CHECK_SCRIPT: [0, 2, 6, 14, 30, 60, 90]}
 
 
 def test_failed_request_is_a_mismatch_and_is_repeated_with_backoff():
@@ -52,7 +52,7 @@ def test_failed_request_is_a_mismatch_and_is_repeated_with_backoff():
     provider.accepts = False
     assert provider.run(0) is Attachment.NOT_ATTACHED
     provider.run(100)
-    assert provider.calls[Step.ATTACH] == [0, 1, 3, 7, 15, 31, 61, 91]
+    assert provider.calls[Step.ATTACH_SCRIPT] == [0, 1, 3, 7, 15, 31, 61, 91]
     provider.accepts = True
     assert (provider.run(121), provider.machine.attach_error) == (Attachment.ATTACHED, "")
 
@@ -88,7 +88,7 @@ def test_address_that_has_stayed_for_long_is_attached_again_at_once():
     provider = Provider()
     provider.run(100)
     provider.is_here = False
-    assert (provider.run(120), provider.calls[Step.ATTACH]) == (Attachment.ATTACHED, [0, 120])
+    assert (provider.run(120), provider.calls[Step.ATTACH_SCRIPT]) == (Attachment.ATTACHED, [0, 120])
 
 
 def test_competing_masters_make_few_requests():
@@ -96,15 +96,15 @@ def test_competing_masters_make_few_requests():
     for second in range(600):
         provider.run(second)
         provider.is_here = False
-    assert len(provider.calls[Step.ATTACH]) < 600 / 25
+    assert len(provider.calls[Step.ATTACH_SCRIPT]) < 600 / 25
 
 
 def test_unreachable_provider_is_unknown_and_gets_no_attach_request():
     provider = Provider()
     provider.run(100)
     provider.answers = False
-    assert (provider.run(400), provider.calls[Step.ATTACH]) == (Attachment.UNKNOWN, [0])
-    assert len(provider.calls[Step.CHECK]) < 25
+    assert (provider.run(400), provider.calls[Step.ATTACH_SCRIPT]) == (Attachment.UNKNOWN, [0])
+    assert len(provider.calls[Step.CHECK_SCRIPT]) < 25
 
 
 def test_attach_request_is_repeated_until_an_unreachable_provider_returns():
@@ -127,7 +127,7 @@ def answer(machine, is_attached, until):
     """Return the times of the checks."""
     times = []
     while (now := machine.deadline()) <= until:
-        assert machine.expire(now) is Step.CHECK
+        assert machine.expire(now) is Step.CHECK_SCRIPT
         machine.receive(CheckEnded(is_attached, "timed out" if is_attached is None else ""), now)
         times.append(now)
     return times
@@ -165,10 +165,10 @@ def test_master_corrects_a_late_request_of_a_second_master_at_once(delay_s):
 def test_quick_checks_begin_at_once_and_end():
     provider = Provider()
     provider.run(100)
-    provider.calls[Step.CHECK].clear()
+    provider.calls[Step.CHECK_SCRIPT].clear()
     provider.machine.receive(SecondMaster(), 100)
     provider.run(200)
-    assert provider.calls == {Step.ATTACH: [0], Step.CHECK: [*range(100, 131, 2), 160, 190]}
+    assert provider.calls == {Step.ATTACH_SCRIPT: [0], Step.CHECK_SCRIPT: [*range(100, 131, 2), 160, 190]}
 
 
 def test_end_of_a_long_split_brain_ends_the_delay_of_the_correction():
@@ -187,8 +187,8 @@ def test_second_master_in_every_advert_causes_few_requests(competes):
         provider.machine.receive(SecondMaster(), tenth / 10)
         provider.run(tenth / 10)
         provider.is_here &= not competes
-    assert len(provider.calls[Step.ATTACH]) < 600 / 20
-    assert len(provider.calls[Step.CHECK]) <= 600 / QUICK_CHECK_S
+    assert len(provider.calls[Step.ATTACH_SCRIPT]) < 600 / 20
+    assert len(provider.calls[Step.CHECK_SCRIPT]) <= 600 / QUICK_CHECK_S
 
 
 @pytest.mark.parametrize("delay_s", [0.1, 2.5, 15.0, MOVE_S - 0.1])
@@ -221,7 +221,7 @@ def test_random_results_use_exactly_the_table_and_only_a_master_attaches(monkeyp
             if draw.random() < 0.2:
                 machine.receive(SecondMaster(), now)
             assert machine.deadline() is None
-            if step is Step.ATTACH:
+            if step is Step.ATTACH_SCRIPT:
                 assert is_master
                 machine.receive(AttachEnded(draw.choice(["", "timed out"])), now)
             else:

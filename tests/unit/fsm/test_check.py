@@ -8,7 +8,7 @@ from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise
 from tests.unit.reasons import because
 
 PASSED = Result()
-REFUSED = Result(Failure.REFUSED)
+REFUSED = Result(Failure.CONNECTION_REFUSED)
 NO_PORT = Result.not_run("no port")
 REASON = "connection refused"
 
@@ -72,7 +72,7 @@ def test_probe_not_run_changes_nothing_and_is_retried_soon(state):
     for now in range(50, 55):
         assert probe(machine, NO_PORT, now) == []
         assert ((machine.state, machine.failures, machine.last), machine.deadline()) == (known, now + 1)
-        assert machine.not_run_result == Result(Failure.LOCAL, "no port", local=True, asked=False)
+        assert machine.not_run_result == Result(Failure.LOCAL_ERROR, "no port", local=True, asked=False)
     probe(machine, PASSED, 55)
     assert machine.not_run_result is None
 
@@ -215,4 +215,4 @@ def test_rise_does_not_delay_the_first_result_or_a_retry():
 
 
 def test_wrong_role_is_not_retried():
-    assert after(PASSED, Result(Failure.ROLE)).state is State.DOWN
+    assert after(PASSED, Result(Failure.WRONG_ROLE)).state is State.DOWN

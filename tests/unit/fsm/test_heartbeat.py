@@ -116,13 +116,18 @@ def test_new_statuses_are_sent_immediately_with_a_later_clock():
     [
         *(
             (-0.201, 0, None),
-            (-0.199, 0, "heard"),
-            (0.199, 0, "heard"),
+            (-0.199, 0, "on_time"),
+            (0.199, 0, "on_time"),
             (0.201, 0, "late"),
             (10.199, 0, "late"),
             (10.201, 0, None),
         ),
-        *((0.204, 5, "heard"), (0.206, 5, "late"), (0.219, 1000, "heard"), (0.221, 1000, "late")),  # the drift since the start
+        *(
+            (0.204, 5, "on_time"),
+            (0.206, 5, "late"),
+            (0.219, 1000, "on_time"),
+            (0.221, 1000, "late"),
+        ),  # the drift since the start
     ],
 )
 def test_round_trip_of_echo_decides_whether_heartbeat_is_on_time_late_or_ignored(round_trip_s, age_s, liveness):
@@ -214,14 +219,17 @@ def test_peer_restarted_with_lower_clock_is_accepted_before_it_is_doubted():
 
 def test_heartbeats_are_accepted_while_return_path_is_blocked():
     pair = Pair().run(1.0).run(0.5, to_a=None)
-    assert (pair.problems(to_a=None), pair.changes[-1]) == (["beats_not_taken"], PeerLiveness(A, Liveness.ON_TIME, False, MASTER))
+    assert (pair.problems(to_a=None), pair.changes[-1]) == (
+        ["heartbeats_not_delivered"],
+        PeerLiveness(A, Liveness.ON_TIME, False, MASTER),
+    )
 
 
 @pytest.mark.parametrize("phase_s", [0.0, 0.02, 0.04, 0.06, 0.08])
 @pytest.mark.parametrize("direction", ["to_a", "to_b"])
 def test_queue_of_300_ms_makes_peer_late_but_never_lost(direction, phase_s):
     pair = Pair().run(1.0 + phase_s).run(1.0, **{direction: 0.31})
-    assert (pair.problems(**{direction: 0.31}), pair.changes[-1].liveness) == (["beats_late"], Liveness.LATE)
+    assert (pair.problems(**{direction: 0.31}), pair.changes[-1].liveness) == (["heartbeats_late"], Liveness.LATE)
     assert Liveness.LOST not in {change.liveness for change in pair.changes}
     assert pair.run(1.0).changes[-1].is_on_time
 
@@ -241,7 +249,7 @@ def test_replay_from_previous_run_of_live_peer_is_ignored():
 @pytest.mark.parametrize("key", [b"o" * 32, b""])
 def test_heartbeats_with_wrong_or_no_key_are_rejected(key):
     pair = Pair(key)
-    assert (pair.problems(), pair.changes) == (["beats_missing"], [])
+    assert (pair.problems(), pair.changes) == (["heartbeats_missing"], [])
 
 
 def test_heartbeat_is_not_accepted_as_hello():

@@ -164,7 +164,9 @@ def test_wrong_sync_id_own_messages_and_excess_sessions_are_not_accepted():
     assert machine.receive(MessageReceived(Message(US, 51, 1, Hello(False, 0)), ""), 0.0) == []
     for number in range(MAX_PEERS):
         machine.receive(MessageReceived(Message(number.to_bytes(8, "big"), 51, 1, BODY[Symbol.HELLO_PEER]), ""), 0.0)
-    assert machine.receive(MessageReceived(Message(THEM, 51, 1, Hello(False, 0)), ""), 0.0) == [Refused(PeerRefusal.TOO_MANY)]
+    assert machine.receive(MessageReceived(Message(THEM, 51, 1, Hello(False, 0)), ""), 0.0) == [
+        Refused(PeerRefusal.TOO_MANY_PEERS)
+    ]
 
 
 def test_replays_of_the_last_1024_removed_sessions_are_rejected():

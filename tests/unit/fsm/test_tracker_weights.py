@@ -26,8 +26,8 @@ def failed(name):
         (INTERFACE, FaultKind.INTERFACE_DOWN, FaultKind.INTERFACE_UP),
         (SCRIPT, FaultKind.SCRIPT_FAILED, FaultKind.SCRIPT_SUCCEEDED),
         (PROCESS, FaultKind.PROCESS_MISSING, FaultKind.PROCESS_RUNNING),
-        (SERVICE, FaultKind.SERVICE_DOWN, FaultKind.SERVICE_UP),
-        (BFD, FaultKind.SESSION_DOWN, FaultKind.SESSION_UP),
+        (SERVICE, FaultKind.VIRTUAL_SERVER_DOWN, FaultKind.VIRTUAL_SERVER_UP),
+        (BFD, FaultKind.BFD_DOWN, FaultKind.BFD_UP),
     ],
 )
 def test_unweighted_tracker_faults_when_down_or_when_up_if_reversed(kind, down, up):

@@ -9,7 +9,7 @@ from relevo.fsm.fault_kinds import FaultKind
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, Reason, ReasonKind, join_reasons, text_reason
 
-REFUSED = Reason(ReasonKind.OF, ("TCP_CHECK", Reason(Failure.REFUSED)))
+REFUSED = Reason(ReasonKind.OF, ("TCP_CHECK", Reason(Failure.CONNECTION_REFUSED)))
 
 
 def test_reason_names_are_unique_and_have_templates() -> None:

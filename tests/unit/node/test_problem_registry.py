@@ -27,7 +27,7 @@ def test_problem_is_logged_when_raised_and_cleared_and_keeps_its_start_time():
 
 
 def test_critical_problem_is_logged_at_error_level():
-    (line,) = ProblemRegistry().receive("director", RaiseProblem(Kind.TWO_MASTERS, "VI_1", "heard", Level.CRITICAL), 0.0)
+    (line,) = ProblemRegistry().receive("vrrp", RaiseProblem(Kind.TWO_MASTERS, "VI_1", "heard", Level.CRITICAL), 0.0)
     assert line.severity is Severity.ERROR
 
 
@@ -48,8 +48,8 @@ def test_clearing_a_kind_keeps_excluded_subjects_and_other_reporters():
 
 def test_problem_with_a_lifetime_expires_unless_raised_again():
     registry, problem = ProblemRegistry(), RaiseProblem(Kind.CANNOT_SEND, "VI_1", "no route", expires_after_s=5.0)
-    registry.receive("director", problem, 0.0)
-    registry.receive("director", problem, 4.0)
+    registry.receive("vrrp", problem, 0.0)
+    registry.receive("vrrp", problem, 4.0)
     assert (registry.expire(8.9), registry.deadline()) == ([], 9.0)
     assert (len(registry.expire(9.0)), registry.active(), registry.deadline()) == (1, [], None)
 
@@ -74,11 +74,11 @@ def test_flapping_problem_stays_active_and_causes_one_alert():
 def test_problems_of_a_dead_worker_stay_until_the_restart_grace_period_ends():
     registry = ProblemRegistry()
     for subject in ("still active", "over"):
-        registry.receive("director", RaiseProblem(Kind.TWO_MASTERS, subject, "heard"), 0.0)
+        registry.receive("vrrp", RaiseProblem(Kind.TWO_MASTERS, subject, "heard"), 0.0)
     registry.receive("balancer", FULL, 0.0)
-    registry.receive("director", RaiseProblem(Kind.TWO_MASTERS, "raised during startup", "heard"), 100.5)
-    registry.expire_orphans("director", started_at=100.0, now=101.0)
-    registry.receive("director", RaiseProblem(Kind.TWO_MASTERS, "still active", "heard"), 103.0)
+    registry.receive("vrrp", RaiseProblem(Kind.TWO_MASTERS, "raised during startup", "heard"), 100.5)
+    registry.expire_orphans("vrrp", started_at=100.0, now=101.0)
+    registry.receive("vrrp", RaiseProblem(Kind.TWO_MASTERS, "still active", "heard"), 103.0)
     registry.expire(101.0 + RESTART_GRACE_S)
     assert subjects(registry) == ["still active", "raised during startup", "/run/events"]
     assert registry.active()[0].since_at == 0.0
@@ -87,7 +87,7 @@ def test_problems_of_a_dead_worker_stay_until_the_restart_grace_period_ends():
 def test_subjects_above_the_limit_become_one_overflow_entry():
     registry = ProblemRegistry()
     for number in range(3 * MAX_SUBJECTS):
-        registry.receive("director", RaiseProblem(Kind.ADDRESS_CONFLICT, str(number), "forged"), 0.0)
+        registry.receive("vrrp", RaiseProblem(Kind.ADDRESS_CONFLICT, str(number), "forged"), 0.0)
     assert subjects(registry)[MAX_SUBJECTS - 1 :] == [str(MAX_SUBJECTS - 1), OVERFLOW]
 
 
@@ -124,5 +124,5 @@ def test_reporter_cannot_report_ok_or_inject_a_command():
     )
     assert [(problem.level, problem.suggested_command) for problem in registry.active()] == [(Level.WARNING, "")]
     assert registry.deadline() == 0.0
-    registry.receive("director", RaiseProblem(Kind.TWO_MASTERS, "VI_1", "heard", Level.CRITICAL), 0.0)
+    registry.receive("vrrp", RaiseProblem(Kind.TWO_MASTERS, "VI_1", "heard", Level.CRITICAL), 0.0)
     assert [problem.reason for problem in registry.active()] == ["heard"]

@@ -14,7 +14,7 @@ from relevo.node.trackers import ListSessions, Trackers
 from relevo.node.vip_checks import RunCheck
 from relevo.node.vrrp.inputs import Observation
 
-PASSED, REFUSED, NOT_RUN = Result(), Result(Failure.REFUSED), Result.not_run("cannot read /password")
+PASSED, REFUSED, NOT_RUN = Result(), Result(Failure.CONNECTION_REFUSED), Result.not_run("cannot read /password")
 HTTP = "HTTP_GET {\nurl {\npath /\n}\n}"
 FAST = f"{HTTP}\ninterval 0.2\ntimeout 0.7\npasses_on all_nodes"
 TIMEOUT = Result(Failure.TIMEOUT)
@@ -81,10 +81,10 @@ def test_check_that_has_never_run_delays_no_instance_but_prevents_preemption():
     ("check", "failure", "is_other_role"),
     [
         (HTTP, Failure.STATUS, True),
-        (HTTP, Failure.REFUSED, False),
-        ("REDIS_CHECK {\nrole primary\n}", Failure.ROLE, True),
-        ("REDIS_CHECK {\nrole primary\n}", Failure.LOGIN, False),
-        ("TCP_CHECK {\nconnect_port 8032\n}", Failure.REFUSED, True),
+        (HTTP, Failure.CONNECTION_REFUSED, False),
+        ("REDIS_CHECK {\nrole primary\n}", Failure.WRONG_ROLE, True),
+        ("REDIS_CHECK {\nrole primary\n}", Failure.LOGIN_FAILED, False),
+        ("TCP_CHECK {\nconnect_port 8032\n}", Failure.CONNECTION_REFUSED, True),
         ("TCP_CHECK {\nconnect_port 8032\n}", Failure.TIMEOUT, False),
     ],
 )
@@ -146,17 +146,17 @@ def test_check_with_its_own_address_does_not_run_at_the_vip():
     assert set(node.targets) == {"127.0.0.1"}
 
 
-@pytest.mark.parametrize("result", [Result(Failure.LOGIN), Result(Failure.UNAVAILABLE), TIMEOUT, NOT_RUN])
+@pytest.mark.parametrize("result", [Result(Failure.LOGIN_FAILED), Result(Failure.UNAVAILABLE), TIMEOUT, NOT_RUN])
 def test_role_is_unknown_while_the_server_does_not_tell_it(result):
     node = Node("REDIS_CHECK {\nrole primary\n}\npasses_on one_node")
-    effects = node.run(1, PASSED) + node.run(5, result) + node.run(5, Result(Failure.ROLE))
+    effects = node.run(1, PASSED) + node.run(5, result) + node.run(5, Result(Failure.WRONG_ROLE))
     assert [value for value, _ in groupby(each.value for each in of_type(Observation, effects))] == [1, None, 0]
 
 
 def test_service_that_rejects_the_check_at_the_vip_answers_there_and_is_asked_rarely():
     node = Node()
     node.become_master()
-    assert not of_type(RaiseProblem, node.run(100, PASSED, {"192.0.2.80": Result(Failure.LOGIN)}))
+    assert not of_type(RaiseProblem, node.run(100, PASSED, {"192.0.2.80": Result(Failure.LOGIN_FAILED)}))
     assert node.targets.count("192.0.2.80") == 2
 
 
@@ -187,7 +187,7 @@ def run_timed(node, seconds, duration_s, result):
     [
         ("", 0, REFUSED, 0.4),
         ("", 0, Result(Failure.STATUS), 2.0),
-        ("", 0, Result(Failure.RESET), 2.0),
+        ("", 0, Result(Failure.CONNECTION_RESET), 2.0),
         ("", math.inf, TIMEOUT, 4.0),
         ("fall 3", 0, Result(Failure.STATUS), 0.4),
         ("fall 3", math.inf, TIMEOUT, 2.1),
@@ -244,8 +244,8 @@ def test_only_a_master_lists_its_sessions_after_a_timeout():
 def test_rejected_login_is_repeated_rarely_once_the_check_is_down():
     node = Node("REDIS_CHECK {\nrole primary\n}\ninterval 0.2\npasses_on one_node")
     node.run(1, PASSED)
-    node.run(5, Result(Failure.LOGIN))
+    node.run(5, Result(Failure.LOGIN_FAILED))
     node.targets.clear()
-    node.run(60, Result(Failure.LOGIN))
+    node.run(60, Result(Failure.LOGIN_FAILED))
     assert len(node.targets) == 12
     assert [each.value for each in of_type(Observation, node.run(5.1, PASSED))] == [1]

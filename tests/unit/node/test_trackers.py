@@ -203,9 +203,9 @@ def test_the_state_of_a_virtual_server_is_observed_if_an_instance_tracks_it():
     name = SERVICE.name
     trackers = started(file(services=(SERVICE,)))
     assert trackers.service_changed(name, False) == []
-    trackers.configure(file(services=(SERVICE,), tracked=(Tracked(TrackerKind.SERVICE, name, -50),)), {}, 1.0)
-    assert observations(trackers.service_changed(name, False)) == [(TrackerKind.SERVICE, name, 0)]
-    assert observations(trackers.service_changed(name, True)) == [(TrackerKind.SERVICE, name, 1)]
+    trackers.configure(file(services=(SERVICE,), tracked=(Tracked(TrackerKind.VIRTUAL_SERVER, name, -50),)), {}, 1.0)
+    assert observations(trackers.service_changed(name, False)) == [(TrackerKind.VIRTUAL_SERVER, name, 0)]
+    assert observations(trackers.service_changed(name, True)) == [(TrackerKind.VIRTUAL_SERVER, name, 1)]
     assert trackers.service_changed(name, True) == []
     trackers.configure(file(), {}, 2.0)
     assert values(trackers) == {}

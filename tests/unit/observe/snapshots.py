@@ -39,7 +39,7 @@ REFUSED = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", la
 AWAITED = CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="unproven-up", awaited=True)
 EXPIRED = Certificate(name="shop.example.com", fingerprint_sha256="ab", begins_at=NOW - 9e6, ends_at=NOW - 1)
 TLS = CheckSnapshot(kind="SSL_GET", target="10.0.0.1:80", up=True, state="UP", certificate=EXPIRED)
-MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="", structured_reason=text_reason("no VRRP there"), since_at=NOW - 9)
+MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="", why=text_reason("no VRRP there"), since_at=NOW - 9)
 BEHIND = SyncPeer(address="192.0.2.2", state="syncing", heard_at=NOW, missing_here=3, missing_there=0)
 
 
@@ -75,7 +75,7 @@ def service(*servers: ServerSnapshot, **changes: Any) -> ServiceSnapshot:
 def node(*services: ServiceSnapshot, balancer: dict[str, Any] | None = None, **changes: Any) -> Snapshot:
     defaults = Snapshot(
         version="1", router_id="node-1", pid=1, file="/etc/keepalived/keepalived.conf", started_at=NOW - 100, taken_at=NOW,
-        reloaded_at=NOW - 100, workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW - 100),),
+        reloaded_at=NOW - 100, workers=(WorkerSnapshot(role="vrrp", pid=2, restarts=0, since_at=NOW - 100),),
         vrrp=VrrpSnapshot(instances=(instance(),)),
         balancer=BalancerSnapshot(plane="ebpf", services=services, **(balancer or {})),
     )  # fmt: skip
@@ -110,8 +110,8 @@ ROUTE = BgpRouteSnapshot(prefix="10.9.0.0/24", announced=False, reason="flapping
 PASSED, REASON = replace(REFUSED, up=True, kind="SSL_GET"), Reason(ReasonKind.STOPPED)
 PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command of its only problem
     "a process is unresponsive": (
-     node(workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),)),
-     "critical process_silent | VRRP process is not responding"),
+     node(workers=(WorkerSnapshot(role="vrrp", pid=2, restarts=0, since_at=NOW, answered=False),)),
+     "critical process_unresponsive | VRRP process is not responding"),
     "the data plane fails": (node(service(server(1)), balancer={"plane_error": "Permission denied"}),
      "critical plane_failed | data plane ebpf has failed; new connections are not forwarded: Permission denied | relevo doctor"),
     "a fault, and no other node is master": (node(**router(state="FAULT", faults=("eth0 is down",))),
@@ -159,7 +159,7 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
     "emails are stuck": (node(mail=STUCK),
      "warning alerts_stuck | mails cannot be delivered: 3 queued: connection refused | relevo alert test"),
     "a reload was rejected": (node(reload_error="line 3: …"),
-     "warning reload_refused | /etc/keepalived/keepalived.conf was rejected at the last reload; the previous configuration is "
+     "warning reload_rejected | /etc/keepalived/keepalived.conf was rejected at the last reload; the previous configuration is "
      "still active: line 3: … | relevo check /etc/keepalived/keepalived.conf"),
     "a discovery source does not respond": (
      node(sources=(SourceSnapshot(service="s", source="dns web", servers=1, changed_at=NOW, problem="no answer"),)),
@@ -172,10 +172,10 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
     "the backup is unreachable": (
      node(balancer={"unreachable_directors": (
          UnreachableDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
-     "warning director_silent | director node-2 is unreachable and may not take over if this node fails, for 9.0 s | relevo "
+     "warning peer_unreachable | director node-2 is unreachable and may not take over if this node fails, for 9.0 s | relevo "
      "cluster status"),
     "the backup receives no adverts": (node(vrrp=VrrpSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
-     "warning backup_unreachable | director 192.0.2.2 is not receiving adverts and may not take over if this node fails: no "
+     "warning backup_unreachable | peer 192.0.2.2 is not receiving adverts and may not take over if this node fails: no "
      "VRRP there, for 9.0 s"),
     "connections of the master are missing": (
      node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False, directors=(replace(BEHIND, missing_here=0),
@@ -190,7 +190,7 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
      "warning nothing_configured | /etc/keepalived/keepalived.conf defines no VRRP instance, virtual server or BGP route; this "
      "node is idle | relevo check /etc/keepalived/keepalived.conf"),
     "a server certificate has expired": (node(service(server(1, checks=(TLS,)))),
-     "critical certificate_ends | certificate shop.example.com must be replaced: expired on 2027-01-15 07:59 UTC; presented by "
+     "critical certificate_expiry | certificate shop.example.com must be replaced: expired on 2027-01-15 07:59 UTC; presented by "
      "10.0.0.1:80, for 1.0 s | relevo explain 10.0.0.1:80"),
     "a script with a weight fails": (
      node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),

@@ -166,8 +166,8 @@ def test_peer_has_one_warning_unless_its_problem_is_also_local():
 
 
 def test_peer_that_reports_the_fault_of_another_node_is_a_backup():
-    (problem,) = health.health_of(cluster([], peer(structured_reason=Reason(Kind.INSTANCE_FAULT), **CRITICAL))).problems
-    assert cluster_nodes(cluster([], peer(level="warning", structured_reason=problem.sentence)))[1].role is Role.BACKUP
+    (problem,) = health.health_of(cluster([], peer(why=Reason(Kind.INSTANCE_FAULT), **CRITICAL))).problems
+    assert cluster_nodes(cluster([], peer(level="warning", why=problem.sentence)))[1].role is Role.BACKUP
 
 
 def test_missing_default_route_is_a_problem_of_a_backup_whose_peer_has_one():

@@ -58,7 +58,7 @@ def test_stale_agent_result_keeps_structured_reason():
         runner.running = True
         story.host.balancer.receive(ProbeFinished(key, Result(detail=detail)), 13.0)
         ((real,),) = (virtual.servers for virtual in service_snapshots(story))
-        assert (real.checks[0].last_result, real.checks[0].structured_reason) == (
+        assert (real.checks[0].last_result, real.checks[0].why) == (
             str(detail),
             detail if isinstance(detail, Reason) else UNSET,
         )

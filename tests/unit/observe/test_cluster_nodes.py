@@ -29,8 +29,8 @@ def with_route(*, announced):
 
 
 CASES = {
-    "healthy pair": (node(balancer=hellos(structured_reason=Reason(ReasonKind.OF, ("x", "y"))), **router()), "MASTER lb2:BACKUP"),
-    "peer in FAULT state": (node(balancer=hellos(structured_reason=IN_FAULT), **router()), "MASTER lb2:FAULT"),
+    "healthy pair": (node(balancer=hellos(why=Reason(ReasonKind.OF, ("x", "y"))), **router()), "MASTER lb2:BACKUP"),
+    "peer in FAULT state": (node(balancer=hellos(why=IN_FAULT), **router()), "MASTER lb2:FAULT"),
     "split brain": (node(balancer=hellos(masters=("VI_1",)), **router()), "MASTER lb2:MASTER"),
     "hello from before the takeover": (
         node(balancer=hellos(masters=("VI_1",)), **router(since_at=NOW + 1)),
@@ -52,7 +52,7 @@ CASES = {
     "silent peer without a name": (node(balancer={"unreachable_directors": (UNNAMED,)}), f"MASTER {PEER}:UNREACHABLE"),
     "single node": (node(service(server(1)), **NO_VRRP), "ACTIVE"),
     "unresponsive VRRP process": (
-        node(workers=(WorkerSnapshot(role="director", pid=1, restarts=0, since_at=0, answered=False),), **NO_VRRP),
+        node(workers=(WorkerSnapshot(role="vrrp", pid=1, restarts=0, since_at=0, answered=False),), **NO_VRRP),
         "UNKNOWN",
     ),
 }

@@ -34,7 +34,7 @@ def test_only_the_last_matching_event_of_an_instance_is_amended():
     for name, reason in (("A", old), ("A", old), ("A", "other"), ("B", old)):
         history.add(0.0, EventKind.INSTANCE, name, "MASTER", reason)
     assert (history.amend("A", old, new).number, history.amend("C", old, new)) == (2, None)
-    reasons = [(each.reason, each.structured_reason) for each in history.latest(4)]
+    reasons = [(each.reason, each.why) for each in history.latest(4)]
     assert reasons == [("old", old), ("new", new), ("other", UNSET), ("old", old)]
 
 

@@ -44,13 +44,11 @@ from tests.unit.observe.snapshots import (
 
 FURTHER_HEALTHY = {
     "a backup drops adverts": node(**router(state="BACKUP", dropped=DroppedSnapshot("192.0.2.2", "version", NOW))),
-    "an instance was stopped": node(**router(state="INIT", structured_reason=Reason(ReasonKind.STOPPED))),
-    "a new backup knows its master": node(
-        **router(state="BACKUP", structured_reason=Reason(ReasonKind.STARTED), master_address="192.0.2.2")
-    ),
+    "an instance was stopped": node(**router(state="INIT", why=Reason(ReasonKind.STOPPED))),
+    "a new backup knows its master": node(**router(state="BACKUP", why=Reason(ReasonKind.STARTED), master_address="192.0.2.2")),
     "only a service is configured": node(service(server(1)), workers=(), vrrp=VrrpSnapshot()),
     "only an instance is configured": node(workers=(), mail=MailSnapshot(last_error="connection refused")),
-    "the other IP version is denied": node(service(server(1)), balancer={"everybody_denied": ("IPv6",)}),
+    "the other IP version is denied": node(service(server(1)), balancer={"all_clients_denied": ("IPv6",)}),
     "the SYN challenge is always on": node(service(server(1), flood_protection=FloodProtectionState(up=True, above=0))),
     "the SYN challenge is idle": node(service(server(1), flood_protection=FloodProtectionState(up=False, above=9))),
     "a master sends connections": node(balancer={"sync": SyncState(roles=(SyncRole.MASTER,), in_sync=False)}),
@@ -66,22 +64,23 @@ def test_expected_state_is_healthy(what: str) -> None:
     assert (result.level, result.problems) == (Level.OK, ())
 
 
-RAISED = Problem.of(Level.WARNING, Kind.STATE_NOT_SAVED, "state folder", "gone", since_at=NOW - 3)
+RAISED = Problem.of(Level.WARNING, Kind.STATE_NOT_SAVED, "state directory", "gone", since_at=NOW - 3)
 LINK = TrackerSnapshot(kind="interface", name="eth1", weight=0, value=0)
 FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some are transient
-    "the state cannot be saved": (node(state_error="read-only", noticed_at={f"{Kind.STATE_NOT_SAVED} state folder": NOW - 7}),
-     "warning state_not_kept | state directory cannot be written; overrides and queued alerts would be lost on restart: "
+    "the state cannot be saved": (node(state_error="read-only", noticed_at={f"{Kind.STATE_NOT_SAVED} state directory": NOW - 7}),
+     "warning state_not_saved | state directory cannot be written; overrides and queued alerts would be lost on restart: "
      "read-only, for 7.0 s"),
     "webhook alerts are stuck": (node(webhook=STUCK),
      "warning alerts_stuck | webhook alerts cannot be delivered: 3 queued: connection refused | relevo alert test"),
     "a route is flapping": (node(bgp=BgpSnapshot(routes=(ROUTE,))),
-     "warning route_unheard | 10.9.0.0/24 is not announced to any BGP neighbour: it is flapping, for 8.0 s | relevo explain "
+     "warning route_not_announced | 10.9.0.0/24 is not announced to any BGP neighbour: it is flapping, for 8.0 s | "
+     "relevo explain "
      "10.9.0.0/24"),
     "an instance waits for a tracker": (
-        node(**router(state="INIT", structured_reason=Reason(ReasonKind.AWAITS_TRACKER, ("chk",)))),
+        node(**router(state="INIT", why=Reason(ReasonKind.AWAITS_TRACKER, ("chk",)))),
      "warning starting | VI_1 is starting; its health is not known yet: waiting for the first result of chk, for 1 min 0 s | "
      "relevo explain VI_1"),
-    "a backup knows no master yet": (node(**router(state="BACKUP", structured_reason=Reason(ReasonKind.STARTED))),
+    "a backup knows no master yet": (node(**router(state="BACKUP", why=Reason(ReasonKind.STARTED))),
      "warning starting | VI_1 is starting; its health is not known yet: no master detected, for 1 min 0 s | relevo explain VI_1"),
     "a service waits for checks": (node(service(server(1, up=False), awaiting_checks=True)),
      "warning starting | TCP 192.0.2.80:80 is starting; its health is not known yet: waiting for the first health check "
@@ -108,22 +107,22 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
     "the port is taken": (node(service(server(1), server(2, **DOWN), listen_error="in use", uses_backup_servers=True)),
      "critical service_down | TCP 192.0.2.80:80 is down: in use | relevo explain 192.0.2.80:80"),
     "a check has a structured result": (
-        node(service(server(1, up=False, checks=(AWAITED, PASSED, replace(REFUSED, structured_reason=REASON))))),
+        node(service(server(1, up=False, checks=(AWAITED, PASSED, replace(REFUSED, why=REASON))))),
      "critical service_down | TCP 192.0.2.80:80 is down: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: stopped, for 30 s | "
      "relevo explain 192.0.2.80:80"),
     "a certificate is not valid yet": (node(web_certificate=replace(EXPIRED, begins_at=NOW + 60, ends_at=NOW + 9e6)),
-     "warning certificate_ends | certificate shop.example.com must be replaced: not valid before 2027-01-15 08:01 UTC | "
+     "warning certificate_expiry | certificate shop.example.com must be replaced: not valid before 2027-01-15 08:01 UTC | "
      "relevo reload"),
     "a raised problem adds its reason": (node(raised_problems=(RAISED,), state_error="full"),
-     "warning state_not_kept | state directory cannot be written; overrides and queued alerts would be lost on restart: "
+     "warning state_not_saved | state directory cannot be written; overrides and queued alerts would be lost on restart: "
      "full; gone, for 3.0 s"),
     "a fault with a failed tracker": (node(**router(state="FAULT", reason="no link", trackers=(LINK,))),
      "critical instance_fault | VI_1 is in FAULT state: no link, for 1 min 0 s | relevo explain VI_1"),
     "a backup has no sync master": (node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False)}),
      "warning sync_incomplete | connection sync is incomplete; connections would be lost on failover now: no master detected | "
      "relevo sync status"),
-    "all clients are denied": (node(service(server(1)), balancer={"everybody_denied": ("IPv4",)}),
-     "critical everybody_denied | TCP 192.0.2.80:80 is blocking all clients: every IPv4 client is denied | relevo access"),
+    "all clients are denied": (node(service(server(1)), balancer={"all_clients_denied": ("IPv4",)}),
+     "critical all_clients_denied | TCP 192.0.2.80:80 is blocking all clients: every IPv4 client is denied | relevo access"),
 }  # fmt: skip
 
 

@@ -23,12 +23,12 @@ from tests.unit.web.fake_client import FakeClient, FakeDaemon
 
 
 def workers(unresponsive):
-    roles = "director", "balancer"
+    roles = "vrrp", "balancer"
     return tuple(WorkerSnapshot(role=role, pid=2, restarts=0, since_at=NOW, answered=role != unresponsive) for role in roles)
 
 
 COMPLETE = node(service(server(1)), workers=workers(""))
-NO_BALANCER, NO_VRRP = node(workers=workers("balancer")), replace(COMPLETE, workers=workers("director"), vrrp=VrrpSnapshot())
+NO_BALANCER, NO_VRRP = node(workers=workers("balancer")), replace(COMPLETE, workers=workers("vrrp"), vrrp=VrrpSnapshot())
 BALANCER_ERROR, VRRP_ERROR = "the balancer process does not respond", "the VRRP process does not respond"
 
 
@@ -96,15 +96,15 @@ async def test_dump_of_a_missing_process_is_removed_and_reported(tmp_path, monke
     ("report", "needed", "reply"),
     [
         ({"workers": workers("")[:1], "vrrp": COMPLETE.vrrp}, True, Reply(1, vrrp=COMPLETE.vrrp)),
-        ({"workers": workers("director")[:1]}, True, Reply(1, error=VRRP_ERROR)),
+        ({"workers": workers("vrrp")[:1]}, True, Reply(1, error=VRRP_ERROR)),
         ({}, True, Reply(1, error=VRRP_ERROR)),
         ({}, False, Reply(1)),
     ],
 )
 async def test_snmp_process_gets_an_empty_snapshot_only_if_no_worker_is_needed(tmp_path, report, needed, reply):
-    vrrp, sent = SimpleNamespace(name="director", needed=needed, snapshot=AsyncMock(return_value=report)), []
+    vrrp, sent = SimpleNamespace(name="vrrp", needed=needed, snapshot=AsyncMock(return_value=report)), []
     process = SimpleNamespace(pid=1, channel=SimpleNamespace(send=sent.append))
     daemon = fake_daemon.FakeDaemon(tmp_path, vrrp)
     daemon.configuration = Configuration(global_defs=GlobalDefs(router_id="lb1"))  # so the host name is not looked up
-    await SnmpComponent(daemon)._reply(process, Request(1, Resource.VRRP_SNAPSHOT))
+    await SnmpComponent(daemon)._reply(process, Request(1, Resource.VRRP))
     assert sent == [reply]

@@ -110,7 +110,7 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
     (Kind.SERVICE_ON_BACKUP_SERVERS, cluster(shop={"uses_backup_servers": True}), "shop"),
     (Kind.SERVERS_DOWN, cluster(web1=DOWN), "shop web1"),
     (Kind.SOURCE_UNUSABLE, cluster(sources=(SOURCE_FAILS,)), "shop"),
-    (Kind.ALL_CLIENTS_DENIED, cluster(balancer={"everybody_denied": ("IPv4",)}), "shop"),
+    (Kind.ALL_CLIENTS_DENIED, cluster(balancer={"all_clients_denied": ("IPv4",)}), "shop"),
     (Kind.UNDER_ATTACK, cluster(shop={"flood_protection": FloodProtectionState(up=True, above=1000)}), "shop"),
     (
         Kind.SOURCES_LIMITED,

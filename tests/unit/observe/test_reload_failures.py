@@ -17,23 +17,23 @@ from tests.unit.observe.snapshots import DOWN
 @pytest.mark.parametrize(
     ("old", "new", "before", "failure", "expected"),
     [
-        ("retry ", "retry 1", state(), Failure.REFUSED, (1, 2)),
+        ("retry ", "retry 1", state(), Failure.CONNECTION_REFUSED, (1, 2)),
         ("retry ", "retry 1", state(), None, (0, 0)),
         ("retry ", "retry 1", state(DOWN), None, (0, 0)),
-        ("retry ", "retry 1", state(), Failure.ROLE, (1, 0)),
-        ("retry ", "retry 1", state(DOWN, up=False), Failure.REFUSED, (0, 1)),
-        ("retry 2", "retry 3", state(), Failure.REFUSED, (0, 1)),
-        ("retry 2", "retry 3", state(DOWN), Failure.REFUSED, (1, 1)),
-        ("retry 2", "retry 3", state({"override": "drain"}), Failure.REFUSED, (1, 1)),
-        ("lb_algo rr", "delay_loop 9\nmax_unavailable 50%", state(), Failure.REFUSED, (0, 2)),
-        ("lb_algo rr", "delay_loop 9\nsingle_writer", state(), Failure.REFUSED, (1, 0)),
-        ("retry ", "retry 1", state({"checks": (replace(PASSED, suspended=True),)}), Failure.REFUSED, (0, 0)),
+        ("retry ", "retry 1", state(), Failure.WRONG_ROLE, (1, 0)),
+        ("retry ", "retry 1", state(DOWN, up=False), Failure.CONNECTION_REFUSED, (0, 1)),
+        ("retry 2", "retry 3", state(), Failure.CONNECTION_REFUSED, (0, 1)),
+        ("retry 2", "retry 3", state(DOWN), Failure.CONNECTION_REFUSED, (1, 1)),
+        ("retry 2", "retry 3", state({"override": "drain"}), Failure.CONNECTION_REFUSED, (1, 1)),
+        ("lb_algo rr", "delay_loop 9\nmax_unavailable 50%", state(), Failure.CONNECTION_REFUSED, (0, 2)),
+        ("lb_algo rr", "delay_loop 9\nsingle_writer", state(), Failure.CONNECTION_REFUSED, (1, 0)),
+        ("retry ", "retry 1", state({"checks": (replace(PASSED, suspended=True),)}), Failure.CONNECTION_REFUSED, (0, 0)),
         ("weight 1", "weight 0", state(), None, (1, 0)),
         ("lb_algo rr", "quorum 2", state(), None, (0, 0)),
         ("lb_algo rr", "quorum 2", state(DOWN), None, (1, 0)),
         ("lb_algo rr", "quorum 2\nhysteresis 1", state(DOWN), None, (0, 0)),
         ("weight 1", "weight 0", state({"weight": 2, "override": "weight 2"}), None, (0, 0)),
-        ("lb_algo rr", "quorum 2\ndelay_loop 9\nbackup_real_server 10.0.0.3 80 { }", state(), Failure.REFUSED, (0, 2)),
+        ("lb_algo rr", "quorum 2\ndelay_loop 9\nbackup_real_server 10.0.0.3 80 { }", state(), Failure.CONNECTION_REFUSED, (0, 2)),
         ("80/24", "81/24", state(), None, (1, 0)),
         ("192.0.2.80", "192.0.2.81", state(), None, (0, 0)),
     ],
@@ -54,7 +54,7 @@ def test_new_service_may_fail_on_a_host_that_is_out_of_service(first, quorum, fa
     second_service = TEXT[TEXT.index("virtual_server") :].replace(" 80 {", " 81 {").replace("lb_algo rr", f"quorum {quorum}")
     new, failures = compile_text(TEXT + second_service, "file").configuration, PredictedFailures(state(first))
     on_first_host, on_second_host = changed = changed_checks(OLD, new, other_tls_files=False)
-    failures.add_checks(changed, {on_first_host.check: Result(Failure.REFUSED), on_second_host.check: Result(None)})
+    failures.add_checks(changed, {on_first_host.check: Result(Failure.CONNECTION_REFUSED), on_second_host.check: Result(None)})
     failures.require_quorum(new)
     assert len(failures.failed_trials) == failed_trials
 
@@ -64,7 +64,7 @@ def test_vip_that_leaves_vrrp_is_no_outage_with_bgp():
     assert list(PredictedFailures(state()).outages(OLD, routed)) == []
 
 
-@pytest.mark.parametrize(("failure", "outages"), [(Failure.REFUSED, 1), (None, 0)])
+@pytest.mark.parametrize(("failure", "outages"), [(Failure.CONNECTION_REFUSED, 1), (None, 0)])
 def test_servers_beyond_the_limit_of_trials_fail_if_all_others_have(failure, outages):
     configuration, failures = edited("retry ", "retry 1"), PredictedFailures(state())
     changed = changed_checks(OLD, configuration, other_tls_files=False)

@@ -43,9 +43,7 @@ virtual_server 10.0.0.1 80 {
 """
 SERVICE = "[10.0.0.1]:tcp:80"
 MASTER = replace(snapshot().vrrp.instances[0], name="V")
-BACKUP = replace(
-    MASTER, state="BACKUP", master_address="10.0.0.2", master_priority=150, structured_reason=Reason(ReasonKind.STARTED)
-)
+BACKUP = replace(MASTER, state="BACKUP", master_address="10.0.0.2", master_priority=150, why=Reason(ReasonKind.STARTED))
 
 
 def model(text):
@@ -149,7 +147,7 @@ def test_setting_that_must_match_on_all_nodes_is_named(line, keyword):
     assert (impact, keyword in text, "can cause split brain" in text, "hush" in text) == (NOT_KNOWN, True, True, False)
 
 
-PREEMPTED = replace(MASTER, structured_reason=Reason(ReasonKind.MASTER_LOWER, ("10.0.0.2", "80")))
+PREEMPTED = replace(MASTER, why=Reason(ReasonKind.MASTER_LOWER, ("10.0.0.2", "80")))
 SCRIPT = TrackerSnapshot(kind="script", name="s", weight=9, contribution=40)
 TRACKING = replace(BACKUP, priority=140, trackers=(SCRIPT,))
 ENDS, PEER = Reason(ReasonKind.CONNECTIONS_END), ("10.0.0.2", "150")
@@ -177,7 +175,7 @@ ENDS, PEER = Reason(ReasonKind.CONNECTIONS_END), ("10.0.0.2", "150")
         (replace(BACKUP, priority=1), "priority 151", HARMLESS, (ReasonKind.STAYS_BACKUP, *PEER)),
         (replace(BACKUP, priority=1), "priority 255", HAPPENS, (ReasonKind.RISES_ABOVE, *PEER, ENDS)),
         (
-            replace(BACKUP, structured_reason=Reason(ReasonKind.HANDED_OVER, ("10.0.0.2",))),
+            replace(BACKUP, why=Reason(ReasonKind.HANDED_OVER, ("10.0.0.2",))),
             "priority 151",
             NOT_KNOWN,
             (ReasonKind.MAY_RISE_ABOVE, *PEER, ENDS),
@@ -251,7 +249,7 @@ def test_change_has_exactly_its_consequences(old, new, context, expected):
 # -- checks --------------------------------------------------------------------------------------------------------------
 
 
-LOCAL = Result(Failure.LOCAL, "no address", local=True)
+LOCAL = Result(Failure.LOCAL_ERROR, "no address", local=True)
 
 
 def changed(old, new):
@@ -280,7 +278,7 @@ def test_trial_result_of_changed_check_is_reported(result, impact, expected):
 
 def test_agent_check_has_a_known_impact_only_if_the_agent_reports_a_failure():
     edited = changed("HTTP_GET { url { path / } }", "AGENT_CHECK { connect_port 82 }")
-    results = {edited[0].check: Result(detail="50%"), edited[1].check: Result(Failure.AGENT, "down")}
+    results = {edited[0].check: Result(detail="50%"), edited[1].check: Result(Failure.AGENT_SAYS, "down")}
     weighted, down = checks.trial_impact(edited, results)
     assert (weighted.impact, weighted.reason, down.impact) == (NOT_KNOWN, Reason(ReasonKind.AGENT_ANSWERED, ("50%",)), HAPPENS)
 

@@ -59,7 +59,7 @@ def test_selection_health_ignores_unrelated_problems() -> None:
         service(server(1)),
         balancer={"plane_error": "gone", "unreachable_directors": (SILENT,), "certificates": (EXPIRED,)},
         vrrp=VrrpSnapshot(instances=(instance(state="FAULT"),), missing_peers=(MISSING,)),
-        workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),),
+        workers=(WorkerSnapshot(role="vrrp", pid=2, restarts=0, since_at=NOW, answered=False),),
         reload_error="line 3",
         mail=STUCK,
         web_certificate=EXPIRED,
@@ -76,12 +76,12 @@ def kinds(selected):
 def test_raised_problem_is_selected_with_its_subject() -> None:
     raised = (Problem.of(Level.WARNING, Kind.FIFO_FAILS, "/run/events", "full"),)
     shown = node(service(server(1)), raised_problems=raised, mail=STUCK)
-    assert [kinds(select(shown, name)) for name in ("/run/events", "mails", "VI_1")] == [["pipe_fails"], ["alerts_stuck"], []]
+    assert [kinds(select(shown, name)) for name in ("/run/events", "mails", "VI_1")] == [["fifo_fails"], ["alerts_stuck"], []]
 
 
 def test_unknown_name_reports_unresponsive_worker() -> None:
-    silent = WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False)
-    assert kinds(select(node(vrrp=VrrpSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]
+    silent = WorkerSnapshot(role="vrrp", pid=2, restarts=0, since_at=NOW, answered=False)
+    assert kinds(select(node(vrrp=VrrpSnapshot(), workers=(silent,)), "VI_1")) == ["process_unresponsive"]
 
 
 def test_selection_has_only_the_named_objects() -> None:
@@ -120,8 +120,8 @@ NAMES = {
     "instances1": "192.0.2.81",
     "sessions0": "192.0.2.254",
     "routes0": "198.51.100.1, 198.51.100.1/32",
-    "peers1": "lb2, 192.0.2.2, lb2 (192.0.2.2), director lb2",
-    "unreachable_peers0": "192.0.2.3, director 192.0.2.3",
+    "peers1": "lb2, 192.0.2.2, lb2 (192.0.2.2), peer lb2",
+    "unreachable_peers0": "192.0.2.3, peer 192.0.2.3",
     "services0": "shop, 192.0.2.80, shop (TCP 192.0.2.80:80), [192.0.2.80]:tcp:80",
     "services1": "mail, 2001:DB8:0::1, [2001:db8::1], [2001:db8::1]:80",
     "services2 services3": "mark 5, FWM 5, fwmark 5",
@@ -174,7 +174,10 @@ def test_objects_have_exactly_their_subjects_which_lead_back_to_them(name: str, 
 
 def test_events_are_labelled_and_found_by_the_names_of_their_objects() -> None:
     add, shop = partial(History().add, NOW, state=""), "[192.0.2.80]:tcp:80"
-    events = [add(EventKind(kind), name) for kind, name in (("bfd", "uplink"), ("group", "G"), ("shield", shop), ("daemon", "x"))]
+    events = [
+        add(EventKind(kind), name)
+        for kind, name in (("bfd", "uplink"), ("group", "G"), ("flood_protection", shop), ("daemon", "x"))
+    ]
     events += add(EventKind.SERVER, shop, server="[10.0.0.1]:tcp:80"), add(EventKind.SERVER, "FWM 9", server="[10.0.0.1]:tcp:80")
     events += add(EventKind.PROBLEM, "flood", owners=events[2].subjects), add(EventKind.ROUTE, "198.51.100.1/32")
     both = "shop (TCP 192.0.2.80:80)"

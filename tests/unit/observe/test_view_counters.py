@@ -166,7 +166,7 @@ def node_metrics():
     for labels, queue in (('way="mail"', MAIL), ('way="webhook"', WEBHOOK)):
         yield series("relevo_alerts", labels, queue, waiting="waiting", delivered_total="delivered", dropped_total="dropped")
     yield series("relevo", 'version="1",router_id="node-1",plane="ebpf"', build_info=1)
-    yield series("relevo_worker", 'role="director"', up=1, restarts_total=WORKER.restarts)
+    yield series("relevo_worker", 'role="vrrp"', up=1, restarts_total=WORKER.restarts)
     yield series("relevo_resource", 'resource="connections"', used=TABLE.used, limit=TABLE.limit)
     yield series("relevo_bgp_route", 'prefix="192.0.2.80/32"', announced=1, neighbours=2)
     yield series("relevo", 'session="B"', bfd_up=1)
@@ -377,7 +377,7 @@ def test_every_snmp_traffic_column_has_the_value_of_its_source():
 def test_every_vrrp_counter_of_snmp_and_the_dumps_has_the_value_of_its_source(version, prefix, table):
     expected = {f"{table}{row[version]}": row[-1] for row in KEEPALIVED_COUNTERS if row[version]}
     expected |= {"RouterChecksumErrors": dropped("checksum"), "RouterVersionErrors": dropped("version")}
-    expected["RouterVrIdErrors"] = STRAY[AdvertDropReason.UNKNOWN_ROUTER]
+    expected["RouterVrIdErrors"] = STRAY[AdvertDropReason.UNKNOWN_VIRTUAL_ROUTER]
     columns = SampleNode(FILE.replace("interface eth0", f"interface eth0\nversion {version}")).columns(BUSY)
     assert {name: columns[prefix + name] for name in expected} == {name: [value] for name, value in expected.items()}
     assert Statistics().counters(BUSY) == {"VI_1": {key: value for key, *_, value in KEEPALIVED_COUNTERS}}

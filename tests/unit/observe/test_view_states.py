@@ -55,7 +55,7 @@ STATES = {
     "thresholds reached": {"full": [1, 2]},
     "port taken": {"listen_error": "Address already in use"},
     "clients not served": {"raised": Kind.CLIENTS_NOT_SERVED},
-    "all clients denied": {"balancer": {"everybody_denied": ("IPv4",)}},
+    "all clients denied": {"balancer": {"all_clients_denied": ("IPv4",)}},
     "data plane failed": {"balancer": {"plane_error": "the maps are gone"}},
     "sorry, inhibited, in use": {"dead": [2], "lines": f"quorum 4\n{SORRY}\ninhibit_on_failure"},
     "before the first check": {"readings": 1},

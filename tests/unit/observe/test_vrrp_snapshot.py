@@ -29,7 +29,7 @@ def test_instance():
     router.dropped, reason = DroppedAdvert("10.0.0.3", "ttl", 4.0, 0.25), router.machine.reason
     assert vrrp_snapshot(host.engine, OFFSET, "", 5.0).instances == (
         InstanceSnapshot(
-            name="V", state="BACKUP", reason=f"preempted by {PEER} (priority 200)", structured_reason=reason, since_at=OFFSET + 5,
+            name="V", state="BACKUP", reason=f"preempted by {PEER} (priority 200)", why=reason, since_at=OFFSET + 5,
             interface="eth0", interface_description="eth0", virtual_router_id=51, version=2, priority=128, base_priority=168,
             advert_interval_s=1, master_interval_s=1, garp_delay_s=7, master_down_s=3.5, takeover_s=3.5, takeover_by="vrrp",
             addresses=("10.0.0.9/24", "10.0.1.9/32"), devices=("eth0", "eth1"), advertised=1, own_address="10.0.0.1",
@@ -64,7 +64,7 @@ def test_peers():
         "connections": 9,
         "rate": 1.5,
         "problems": 6,
-        "structured_reason": reason,
+        "why": reason,
     }
     table.rows[PEER] = Peer(since=4.0, hello=Hello(started_at=1.0, number=1, **reported))
     table.rows["10.0.0.3"] = Peer(since=3.0, hello=Hello("c", 1.0, 1, rate=None), down=True, sends_hellos=True)

@@ -48,7 +48,7 @@ def test_only_the_maps_that_are_nearly_full_grow_and_only_once() -> None:
 
 def test_maps_of_fullnat_and_flood_protection_grow_when_a_service_needs_them() -> None:
     nat, fullnat = service(1, 2), replace(service(2, 2), forwarding=Forwarding.FULLNAT)
-    protected = replace(nat, flood_protection=FloodProtectionSettings(syn_proof=0))
+    protected = replace(nat, flood_protection=FloodProtectionSettings(syn_challenge=0))
     for each, sizes in ((nat, Sizes()), (fullnat, Sizes(translations=524_288)), (protected, Sizes(clients=65_536))):
         configuration = Configuration(virtual_servers=(each,))
         assert sizes_for(configuration) == grown_sizes(Sizes(), configuration, DEFAULT_SIZE, 0, False) == sizes

@@ -60,8 +60,8 @@ def test_empty_configuration_has_no_unsupported_features():
         ({"mark": 4}, "virtual_server", ["FWM 4: data plane 'proxy' does not support firewall marks"]),
         ({"one_packet": True}, "ops", [f"{NAME}: data plane 'proxy' keeps a session for every client: ops has no effect"]),
         (
-            {"flood_protection": FloodProtectionSettings(syn_proof=0)},
-            "syn_proof",
+            {"flood_protection": FloodProtectionSettings(syn_challenge=0)},
+            "syn_challenge",
             [f"{NAME}: data plane 'proxy' does not support SYN flood protection: syn_challenge has no effect"],
         ),
         (

@@ -19,8 +19,8 @@ from relevo.probes.probe_protocol import SocketOptions, create_exchange
 from tests.unit.node.balancer.scenario import TIMING
 
 COMMON = {"timing": TIMING, "connect": Endpoint("10.0.0.1", 5000), "connect_timeout_s": 2.5}
-IS_FALSE = Result(Failure.QUERY, "the first value is false, 0, empty or NULL")
-NO_ROW = Result(Failure.QUERY, "no row was returned")
+IS_FALSE = Result(Failure.QUERY_FAILED, "the first value is false, 0, empty or NULL")
+NO_ROW = Result(Failure.QUERY_FAILED, "no row was returned")
 NO_TLS = Result(Failure.TLS, "the server does not offer TLS")
 GALERA = {"wsrep_cluster_status": "Primary", "wsrep_local_state_comment": "Synced"}
 
@@ -156,7 +156,7 @@ def test_mysql_role_follows_read_only_and_the_galera_state(database, variables, 
     expected = (
         Result(detail=found)
         if found == required
-        else Result(Failure.ROLE, f"{found}, expected {required}", lacks_role=lacks_role)
+        else Result(Failure.WRONG_ROLE, f"{found}, expected {required}", lacks_role=lacks_role)
     )
     assert probe(MysqlCheck, role=required) == expected
 
@@ -198,12 +198,12 @@ def test_galera_node_without_quorum_fails_a_check_without_role(database, status,
 
 def test_postgresql_runs_the_query_only_with_the_required_role(database):
     database.replies = {"pg_is_in_recovery": [[True, True]], "wal_receiver": [[True]], "SELECT x": [[0]]}
-    assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(Failure.ROLE, "replica, expected primary")
+    assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(Failure.WRONG_ROLE, "replica, expected primary")
     assert probe(PgsqlCheck, role="replica", query="SELECT x") == IS_FALSE
     database.replies = {"pg_is_in_recovery": [[False, False]], "SELECT x": [[1]]}
     assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(detail="primary")
     database.replies = {"pg_is_in_recovery": [[False, True]]}
-    assert probe(PgsqlCheck, role="primary") == Result(Failure.ROLE, "read-only primary, expected primary")
+    assert probe(PgsqlCheck, role="primary") == Result(Failure.WRONG_ROLE, "read-only primary, expected primary")
 
 
 @pytest.mark.parametrize("tls", [False, True])
@@ -254,7 +254,7 @@ def test_show_status_is_evaluated_by_its_value(database, value, expected):
 def test_galera_node_is_unavailable_in_maintenance(database, variables, reason):
     database.replies = {"VARIABLES": ({"read_only": "OFF"} | variables).items(), "STATUS": GALERA.items()}
     assert probe(MysqlCheck, role="synced") == (Result(Failure.UNAVAILABLE, reason) if reason else Result(detail="synced"))
-    assert probe(MysqlCheck, role="replica").failure is Failure.ROLE
+    assert probe(MysqlCheck, role="replica").failure is Failure.WRONG_ROLE
 
 
 @pytest.mark.parametrize(
@@ -284,7 +284,7 @@ def test_desynced_galera_node_counts_the_other_database_nodes_and_runs_the_query
 def test_ed25519_account_without_pynacl_fails_the_login(database):
     database.replies = {"login": ImportError(name="nacl")}
     result = probe(MysqlCheck)
-    assert (result.failure, "install PyNaCl" in result.detail) == (Failure.LOGIN, True)
+    assert (result.failure, "install PyNaCl" in result.detail) == (Failure.LOGIN_FAILED, True)
 
 
 def wrapped(error):
@@ -296,15 +296,15 @@ def wrapped(error):
 @pytest.mark.parametrize(
     ("kind", "step", "error", "expected"),
     [
-        (MysqlCheck, "login", MySQLError(1045, "denied"), Result(Failure.LOGIN, "denied")),
+        (MysqlCheck, "login", MySQLError(1045, "denied"), Result(Failure.LOGIN_FAILED, "denied")),
         *(
             (MysqlCheck, "login", MySQLError(code, "busy"), Result(Failure.UNAVAILABLE, "busy"))
             for code in (1040, 1041, 1047, 1053, 1135, 1203, 1226, 3032)
         ),
         (MysqlCheck, "login", MySQLError(2026, ""), NO_TLS),
-        (MysqlCheck, "login", ValueError(), Result(Failure.REPLY, "not a MySQL server")),
+        (MysqlCheck, "login", ValueError(), Result(Failure.WRONG_REPLY, "not a MySQL server")),
         (MysqlCheck, "login", ImportError(name="idna"), Result.not_run("the client library cannot load idna")),
-        (PgsqlCheck, "login", DatabaseError({"C": "08P01", "M": "no such user"}), Result(Failure.LOGIN, "no such user")),
+        (PgsqlCheck, "login", DatabaseError({"C": "08P01", "M": "no such user"}), Result(Failure.LOGIN_FAILED, "no such user")),
         (
             PgsqlCheck,
             "SELECT",
@@ -312,20 +312,20 @@ def wrapped(error):
             Result(Failure.UNAVAILABLE, "cannot connect"),
         ),
         (PgsqlCheck, "SELECT", ClosedByServer(b"SFATAL\0VFATAL\0C57P01\0Mstop\0"), Result(Failure.UNAVAILABLE, "stop")),
-        (PgsqlCheck, "SELECT", ClosedByServer(b"I"), Result(Failure.RESET)),
-        (MysqlCheck, "SELECT", MySQLError(2013, ""), Result(Failure.RESET)),
-        (MysqlCheck, "SELECT", MySQLError(1064, "syntax"), Result(Failure.QUERY, "syntax")),
-        (PgsqlCheck, "login", DatabaseError({"C": "28P01", "M": "denied"}), Result(Failure.LOGIN, "denied")),
+        (PgsqlCheck, "SELECT", ClosedByServer(b"I"), Result(Failure.CONNECTION_RESET)),
+        (MysqlCheck, "SELECT", MySQLError(2013, ""), Result(Failure.CONNECTION_RESET)),
+        (MysqlCheck, "SELECT", MySQLError(1064, "syntax"), Result(Failure.QUERY_FAILED, "syntax")),
+        (PgsqlCheck, "login", DatabaseError({"C": "28P01", "M": "denied"}), Result(Failure.LOGIN_FAILED, "denied")),
         (PgsqlCheck, "login", DatabaseError({"C": "53300", "M": "full"}), Result(Failure.UNAVAILABLE, "full")),
         (PgsqlCheck, "login", DatabaseError({"C": "57P03", "M": "starting"}), Result(Failure.UNAVAILABLE, "starting")),
         (PgsqlCheck, "login", InterfaceError("Server refuses SSL"), NO_TLS),
-        (PgsqlCheck, "login", InterfaceError("no password"), Result(Failure.LOGIN, "no password")),
-        (PgsqlCheck, "login", ScramException("bad nonce"), Result(Failure.LOGIN, "bad nonce")),
-        (PgsqlCheck, "login", ReadLimitExceeded(), Result(Failure.REPLY, "not a PostgreSQL server")),
-        (PgsqlCheck, "login", wrapped(wrapped(ConnectionResetError())), Result(Failure.RESET)),
-        (PgsqlCheck, "SELECT", DatabaseError({"C": "57014", "M": "cancelled"}), Result(Failure.QUERY, "cancelled")),
+        (PgsqlCheck, "login", InterfaceError("no password"), Result(Failure.LOGIN_FAILED, "no password")),
+        (PgsqlCheck, "login", ScramException("bad nonce"), Result(Failure.LOGIN_FAILED, "bad nonce")),
+        (PgsqlCheck, "login", ReadLimitExceeded(), Result(Failure.WRONG_REPLY, "not a PostgreSQL server")),
+        (PgsqlCheck, "login", wrapped(wrapped(ConnectionResetError())), Result(Failure.CONNECTION_RESET)),
+        (PgsqlCheck, "SELECT", DatabaseError({"C": "57014", "M": "cancelled"}), Result(Failure.QUERY_FAILED, "cancelled")),
         (PgsqlCheck, "SELECT", ReadLimitExceeded(), Result(Failure.TOO_LARGE, "more than 262144 bytes")),
-        (PgsqlCheck, "SELECT", ValueError("date"), Result(Failure.QUERY, "cannot decode the result: date")),
+        (PgsqlCheck, "SELECT", ValueError("date"), Result(Failure.QUERY_FAILED, "cannot decode the result: date")),
     ],
 )
 def test_sql_error_has_its_cause_and_an_open_session_logs_out(database, kind, step, error, expected):
@@ -381,7 +381,7 @@ def test_redis_role_is_read_from_the_complete_reply(info, role):
     expected = (
         Result(detail=role)
         if role == "primary"
-        else Result(Failure.ROLE, f"{role}, expected primary", lacks_role=role != "replica")
+        else Result(Failure.WRONG_ROLE, f"{role}, expected primary", lacks_role=role != "replica")
     )
     assert steps[1:] == [b"*1\r\n$4\r\nINFO\r\n", b"", b"", expected]
 
@@ -404,7 +404,7 @@ def test_redis_replica_is_unavailable_until_its_first_synchronisation(link, fail
     as_replica, as_primary = (redis_steps(*replies, role=role)[-1] for role in ("replica", "primary"))
     assert (as_replica.failure, as_replica.run_id) == (failure, "")
     assert as_replica.is_desynced is link[-1].endswith("seconds:1")  # only a replica with data may serve as the last one
-    assert (as_primary.failure, as_primary.run_id) == (Failure.ROLE, "a1")
+    assert (as_primary.failure, as_primary.run_id) == (Failure.WRONG_ROLE, "a1")
 
 
 @pytest.mark.parametrize(
@@ -423,9 +423,9 @@ def test_redis_cluster_node_is_unavailable_while_the_cluster_is_down(reply, expe
 @pytest.mark.parametrize(
     ("user", "error", "failure"),
     [
-        *(("", error, Failure.LOGIN) for error in ("NOAUTH", "WRONGPASS", "NOPERM", "DENIED")),
+        *(("", error, Failure.LOGIN_FAILED) for error in ("NOAUTH", "WRONGPASS", "NOPERM", "DENIED")),
         ("", "LOADING", Failure.UNAVAILABLE),
-        ("u", "ERR invalid password", Failure.LOGIN),
+        ("u", "ERR invalid password", Failure.LOGIN_FAILED),
         ("u", "ERR max number of clients reached", Failure.UNAVAILABLE),
     ],
 )
@@ -434,7 +434,7 @@ def test_redis_error_distinguishes_the_login_from_an_unavailable_server(user, er
 
 
 def test_redis_rejects_foreign_and_endless_replies():
-    assert redis_steps(b"SSH")[1] == Result(Failure.REPLY, "not a Redis server: the reply begins with 'SSH'")
-    assert redis_steps(b"+OK\r\n")[1].failure is Failure.REPLY
-    assert redis_steps(b"+PONG\r\n", b"$-1\r\n", role="primary")[2].failure is Failure.REPLY
+    assert redis_steps(b"SSH")[1] == Result(Failure.WRONG_REPLY, "not a Redis server: the reply begins with 'SSH'")
+    assert redis_steps(b"+OK\r\n")[1].failure is Failure.WRONG_REPLY
+    assert redis_steps(b"+PONG\r\n", b"$-1\r\n", role="primary")[2].failure is Failure.WRONG_REPLY
     assert redis_steps(b"+" * 65536, b"+")[1:] == [b"", Result(Failure.TOO_LARGE, "more than 65536 bytes")]

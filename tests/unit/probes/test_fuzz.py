@@ -56,7 +56,7 @@ KINDS: dict[str, tuple[NetworkCheck, list[bytes]]] = {
 def feed_reply(exchange: Exchange[NetworkCheck], reply: bytes, rng: random.Random) -> str:
     """Feed a reply to an exchange in pieces, then end the stream; return the outcome."""
     step, left = exchange.opened(), reply
-    stream = exchange.socket_options.transport is Transport.STREAM
+    stream = exchange.socket_options.transport is Transport.TCP
     while isinstance(step, bytes) and left:
         size = rng.choice((1, 7, 100, READ_SIZE)) if stream else len(left)
         step, left = exchange.received(left[:size]), left[size:]

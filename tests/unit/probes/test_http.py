@@ -187,7 +187,7 @@ def test_bindto_sets_source_address() -> None:
         assert probe(http(target, bind=Endpoint("127.0.44.5"))).passed
         result = probe(http(target, bind=Endpoint("192.0.2.77")))
     assert seen == ["127.0.44.5"]
-    assert result.failure is Failure.LOCAL
+    assert result.failure is Failure.LOCAL_ERROR
 
 
 # -- malformed responses that pass------------------------------------------------------------------------------------------
@@ -253,7 +253,7 @@ def test_four_digit_status_is_rejected() -> None:
     ],
 )
 def test_non_http_response_fails_and_is_quoted(raw: bytes, detail: str) -> None:
-    assert probe_response(raw) == Result(Failure.PROTOCOL, detail)
+    assert probe_response(raw) == Result(Failure.NOT_HTTP, detail)
 
 
 @pytest.mark.parametrize(
@@ -265,7 +265,7 @@ def test_non_http_response_fails_and_is_quoted(raw: bytes, detail: str) -> None:
     ids=["invalid chunk size", "endless chunk size"],
 )
 def test_invalid_body_framing_fails_digest_check(raw: bytes) -> None:
-    assert probe_response(raw, Url(path="/", digest=HELLO)) == Result(Failure.PROTOCOL, "invalid body framing")
+    assert probe_response(raw, Url(path="/", digest=HELLO)) == Result(Failure.NOT_HTTP, "invalid body framing")
     assert probe_response(raw).passed  # the check has no digest
 
 
@@ -281,13 +281,13 @@ def test_digest_decides_whether_a_short_body_passes() -> None:
 def test_garbage_never_breaks_the_probe(raw: bytes) -> None:
     for front in (b"", b"HTTP/1.1 200 OK\r\n"):
         result = probe_response(front + raw, Url(path="/", digest=HELLO), timeout_s=1.0)
-        assert result.failure in (None, Failure.PROTOCOL, Failure.DIGEST, Failure.STATUS, Failure.RESET)
+        assert result.failure in (None, Failure.NOT_HTTP, Failure.DIGEST, Failure.STATUS, Failure.CONNECTION_RESET)
 
 
 def test_a_closed_port_is_refused() -> None:
     with socket.socket() as sock:
         sock.bind((ADDRESS, 0))
-        assert probe(http(Endpoint(*sock.getsockname()))) == Result(Failure.REFUSED)
+        assert probe(http(Endpoint(*sock.getsockname()))) == Result(Failure.CONNECTION_REFUSED)
 
 
 def test_a_server_that_resets_fails_with_reset() -> None:
@@ -296,7 +296,7 @@ def test_a_server_that_resets_fails_with_reset() -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
 
     with server(handle) as target:
-        assert probe(http(target)) == Result(Failure.RESET)
+        assert probe(http(target)) == Result(Failure.CONNECTION_RESET)
 
 
 @pytest.mark.parametrize(
@@ -349,7 +349,7 @@ def test_timeout_restarts_with_each_read_until_the_probe_is_interrupted() -> Non
 def test_reset_fails_unless_it_may_be_the_end_of_the_body(raw: bytes, tls: bool, passes: bool) -> None:
     exchange = HttpExchange(http(Endpoint(ADDRESS, 80), tls=tls))
     assert not raw or exchange.received(raw) == b""
-    assert exchange.reset() == (Result(detail="status 200") if passes else Result(Failure.RESET))
+    assert exchange.reset() == (Result(detail="status 200") if passes else Result(Failure.CONNECTION_RESET))
 
 
 @pytest.mark.parametrize(
@@ -427,7 +427,7 @@ def test_endless_headers_fail_as_too_large(front: bytes, again: bytes) -> None:
 def test_endless_non_http_data_fails_early() -> None:
     with server(forever(b"", b"nonsense" * 1000)) as target:
         result, grown = probe_with_memory(http(target, timeout_s=5.0))
-    assert result == Result(Failure.PROTOCOL, f"the response begins with {'nonsense' * 5!r}")
+    assert result == Result(Failure.NOT_HTTP, f"the response begins with {'nonsense' * 5!r}")
     assert grown < 16 << 20
 
 
@@ -531,7 +531,7 @@ def test_a_plain_server_fails_a_check_over_tls() -> None:
 
 def test_a_server_over_tls_fails_a_plain_check(tls: ssl.SSLContext) -> None:
     with server(with_tls(tls, responding(OK))) as target:
-        assert probe(http(target)).failure in (Failure.PROTOCOL, Failure.RESET)
+        assert probe(http(target)).failure in (Failure.NOT_HTTP, Failure.CONNECTION_RESET)
 
 
 def test_stalled_handshake_times_out() -> None:
@@ -541,7 +541,7 @@ def test_stalled_handshake_times_out() -> None:
 
 def test_disconnect_during_handshake_fails() -> None:
     with server(lambda sock: sock.recv(4096) and None) as target:
-        assert probe(http(target, tls=True)).failure in (Failure.RESET, Failure.TLS)
+        assert probe(http(target, tls=True)).failure in (Failure.CONNECTION_RESET, Failure.TLS)
 
 
 def test_endless_headers_over_tls_fail_as_too_large(tls: ssl.SSLContext) -> None:

@@ -52,8 +52,8 @@ def test_expect_step_searches_at_most_64_kib_since_the_last_send_step():
     exchange = tcp_exchange(replace(tcp(1), steps=steps))
     ends = (exchange.closed, exchange.reset, exchange.expired)
     assert (exchange.opened(), exchange.received(b"ok"), exchange.restarts_timeout) == (b"", b"hello", False)
-    assert [end().failure for end in ends] == [Failure.RESET, Failure.RESET, Failure.TIMEOUT]
+    assert [end().failure for end in ends] == [Failure.CONNECTION_RESET, Failure.CONNECTION_RESET, Failure.TIMEOUT]
     assert exchange.received(b"no") == b""
-    assert [end() for end in ends] == [Result(Failure.REPLY, "step 3 expected 'ok', received 'no'")] * 3
+    assert [end() for end in ends] == [Result(Failure.WRONG_REPLY, "step 3 expected 'ok', received 'no'")] * 3
     assert exchange.received(b"-" * 65534) == b""
     assert exchange.received(b"-").failure is Failure.TOO_LARGE

@@ -113,7 +113,7 @@ def test_disconnect_after_quit_passes() -> None:
     [
         ((b"554 go away\r\n",), Failure.STATUS, "554 after the greeting, expected 220"),
         ((b"220 a\r\n", b"421 busy\r\n"), Failure.STATUS, "421 after HELO, expected 250"),
-        ((b"SSH-2.0-OpenSSH\r\n",), Failure.REPLY, "the reply begins with 'SSH-2.0-OpenSSH\\r\\n'"),
+        ((b"SSH-2.0-OpenSSH\r\n",), Failure.WRONG_REPLY, "the reply begins with 'SSH-2.0-OpenSSH\\r\\n'"),
         ((b"220-" + b"x" * 9000,), Failure.TOO_LARGE, "more than 8192 bytes after the greeting"),
         ((b"",), Failure.TIMEOUT, "no response within 0.5 s"),
         ((b"220 never ends",), Failure.TIMEOUT, "no response within 0.5 s"),
@@ -126,7 +126,7 @@ def test_invalid_smtp_replies_fail(answers: tuple[bytes, ...], failure: Failure,
 
 def test_immediate_disconnect_fails() -> None:
     with server(lambda sock: None) as target:
-        assert probe(smtp(target)).failure is Failure.RESET
+        assert probe(smtp(target)).failure is Failure.CONNECTION_RESET
 
 
 # -- datagrams ------------------------------------------------------------------------------------------------------------
@@ -201,7 +201,7 @@ def test_unrelated_dns_datagrams_are_ignored() -> None:
         assert probe(dns_check(target)).passed
     with datagrams(lambda data: [data, b"\xff" * 500]) as target:
         assert probe(dns_check(target)) == Result(Failure.TIMEOUT, because("no response within 0.5 s"))
-    assert probe(dns_check(closed_port())) == Result(Failure.REFUSED)
+    assert probe(dns_check(closed_port())) == Result(Failure.CONNECTION_REFUSED)
 
 
 def udp(target: Endpoint, **more: object) -> UdpCheck:
@@ -212,7 +212,7 @@ def test_udp_check_passes_on_timeout_without_icmp_error() -> None:
     with datagrams(lambda data: []) as target:
         assert probe(udp(target)) == Result(detail="not refused")
         assert probe(udp(target, require_reply=True)) == Result(Failure.TIMEOUT, because("no response within 0.2 s"))
-    assert probe(udp(closed_port())) == Result(Failure.REFUSED)
+    assert probe(udp(closed_port())) == Result(Failure.CONNECTION_REFUSED)
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_a_reply_is_compared_as_in_keepalived(reply: bytes, more: dict[str, obje
 
     with datagrams(answer) as target:
         result = probe(udp(target, require_reply=True, payload=b"\xaa\xbb", **more))
-    assert result.failure is (None if passes else Failure.REPLY)
+    assert result.failure is (None if passes else Failure.WRONG_REPLY)
     assert sent == [b"\xaa\xbb"]
 
 
@@ -335,12 +335,12 @@ def weighted(percent: int, detail: str) -> Result:
         (b"ready,up\n", Result(detail="ready,up")),
         (b"drain\t80%", weighted(0, "drain\t80%".replace("\t", "?"))),
         (b"UP maxconn:30 120%\n", weighted(120, "UP maxconn:30 120%")),
-        (b"down\n", Result(Failure.AGENT, "down")),
-        (b"up 50% stopped # out of disk\n", Result(Failure.AGENT, "up 50% stopped # out of disk")),
-        (b"fail\n", Result(Failure.AGENT, "fail")),
-        (b"maint\n", Result(Failure.AGENT, "maint")),
-        (b"hello\n", Result(Failure.REPLY, "unrecognised agent reply 'hello'")),
-        (b"", Result(Failure.RESET, "the server closed the connection")),
+        (b"down\n", Result(Failure.AGENT_SAYS, "down")),
+        (b"up 50% stopped # out of disk\n", Result(Failure.AGENT_SAYS, "up 50% stopped # out of disk")),
+        (b"fail\n", Result(Failure.AGENT_SAYS, "fail")),
+        (b"maint\n", Result(Failure.AGENT_SAYS, "maint")),
+        (b"hello\n", Result(Failure.WRONG_REPLY, "unrecognised agent reply 'hello'")),
+        (b"", Result(Failure.CONNECTION_RESET, "the server closed the connection")),
         (b"x" * 9000, Result(Failure.TOO_LARGE, "more than 1024 bytes")),
     ],
 )

@@ -40,7 +40,7 @@ def test_a_server_that_accepts_passes_and_receives_a_fin() -> None:
 def test_a_closed_port_is_refused() -> None:
     with socket.socket() as sock:
         sock.bind((ADDRESS, 0))  # bound and not listening: no other process can take it
-        assert probe(tcp(Endpoint(*sock.getsockname()))) == Result(Failure.REFUSED)
+        assert probe(tcp(Endpoint(*sock.getsockname()))) == Result(Failure.CONNECTION_REFUSED)
 
 
 def test_unresponsive_server_times_out() -> None:
@@ -111,7 +111,7 @@ def test_bindto_port_can_be_reused_immediately() -> None:
     with server(lambda sock: None) as target:
         for _ in range(3):
             result = probe(tcp(target, bind=Endpoint("127.0.44.4", port)))
-            assert result.failure in (None, Failure.LOCAL)  # the kernel may still have the pair in use
+            assert result.failure in (None, Failure.LOCAL_ERROR)  # the kernel may still have the pair in use
         assert probe(tcp(target, bind=Endpoint("127.0.44.5", port))).passed
 
 
@@ -159,21 +159,21 @@ def test_half_open_probe_hides_check_from_servers_that_ban_clients(
             connection, first = listener.accept()
             connection.close()
             assert (first != client.getsockname()) is is_seen
-    assert probe(tcp(Endpoint(ADDRESS, port))) == Result(Failure.REFUSED)
+    assert probe(tcp(Endpoint(ADDRESS, port))) == Result(Failure.CONNECTION_REFUSED)
 
 
 @pytest.mark.parametrize(
     ("error", "failure"),
     [
         (OSError(errno.ETIMEDOUT, "timed out"), Failure.TIMEOUT),
-        (OSError(errno.ECONNREFUSED, "refused"), Failure.REFUSED),
-        (OSError(errno.ECONNRESET, "reset"), Failure.RESET),
-        (OSError(errno.EPIPE, "broken pipe"), Failure.RESET),
+        (OSError(errno.ECONNREFUSED, "refused"), Failure.CONNECTION_REFUSED),
+        (OSError(errno.ECONNRESET, "reset"), Failure.CONNECTION_RESET),
+        (OSError(errno.EPIPE, "broken pipe"), Failure.CONNECTION_RESET),
         (OSError(errno.ENETUNREACH, "no network"), Failure.UNREACHABLE),
         (OSError(errno.EHOSTUNREACH, "no host"), Failure.UNREACHABLE),
         (OSError(errno.ENETDOWN, "down"), Failure.UNREACHABLE),
-        (OSError(errno.EMFILE, "too many open files"), Failure.LOCAL),
-        (OSError(errno.EACCES, "denied"), Failure.LOCAL),
+        (OSError(errno.EMFILE, "too many open files"), Failure.LOCAL_ERROR),
+        (OSError(errno.EACCES, "denied"), Failure.LOCAL_ERROR),
     ],
     ids=repr,
 )
@@ -206,7 +206,7 @@ def test_a_thousand_probes_leave_no_descriptor_open() -> None:
         closed.bind((ADDRESS, 0))
         before = len(os.listdir("/proc/self/fd"))
         results = asyncio.run(many(Endpoint(*closed.getsockname())))
-        assert {r.failure for r in results} == {Failure.REFUSED}
+        assert {r.failure for r in results} == {Failure.CONNECTION_REFUSED}
         assert len(os.listdir("/proc/self/fd")) == before
 
 

@@ -90,7 +90,7 @@ def test_certificate_from_other_ca_fails_only_with_verify(files: tuple[str, str]
 def test_client_certificate_is_sent_when_required(files: tuple[str, str]) -> None:
     strict_server = serving(files, client_ca=files[0])
     assert probe_tls(strict_server, contexts(certificate=files[0], key=files[1])).passed
-    assert probe_tls(strict_server, contexts()).failure in (Failure.TLS, Failure.RESET)
+    assert probe_tls(strict_server, contexts()).failure in (Failure.TLS, Failure.CONNECTION_RESET)
 
 
 def test_server_may_renegotiate_before_responding(files: tuple[str, str]) -> None:

@@ -70,7 +70,7 @@ def test_group_member_has_the_takeover_reason_of_the_member_that_it_followed():
     second = "vrrp_instance VI_2 {\ninterface eth0\nvirtual_router_id 52\nvirtual_ipaddress {\n192.0.2.81\n}\n}\n"
     text = f"{FILE}{second}vrrp_sync_group G {{\ngroup {{\nVI_1\nVI_2\n}}\n}}\n".replace("eth0", "eth0\nversion 3")
     reasons = {"VI_1": Reason(ReasonKind.WITH_GROUP), "VI_2": Reason(ReasonKind.MASTER_LOWER, ("192.0.2.2", "50"))}
-    members = tuple(instance(name=name, version=3, became_master=1, structured_reason=reason) for name, reason in reasons.items())
+    members = tuple(instance(name=name, version=3, became_master=1, why=reason) for name, reason in reasons.items())
     preempted = 2
     assert (
         SampleNode(text).columns(node(vrrp=VrrpSnapshot(instances=members)))["vrrpv3StatisticsNewMasterReason"] == [preempted] * 2

@@ -139,8 +139,8 @@ async def test_reply_has_the_script_files_and_resolves_the_host_name_once_if_nee
     snmp.daemon.configuration = compiled(text.replace("protocol TCP", "protocol TCP\nquorum_up /c\nquorum_down /d"))
     snmp.daemon.other.snapshot = AsyncMock(return_value={"workers": [Mock(answered=True)], "balancer": "snapshot"})
     for number in (1, 2):
-        snmp.handle_message(Request(number, Resource.BALANCER_SNAPSHOT))
-        snmp.handle_message(Request(9, Resource.BALANCER_SNAPSHOT))
+        snmp.handle_message(Request(number, Resource.BALANCER))
+        snmp.handle_message(Request(9, Resource.BALANCER))
         await asyncio.sleep(1)
     files = {name: name.upper() for name in ("/a", "/b", "/c", "/d")}
     assert snmp.process.sent == [

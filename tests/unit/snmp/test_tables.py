@@ -225,6 +225,6 @@ def test_each_script_path_is_the_file_that_the_supervisor_has_resolved() -> None
 )
 def test_new_master_reason_is_that_of_the_last_takeover(kind, number) -> None:
     node = SampleNode(FILE.replace("interface eth0", "interface eth0\nversion 3"))
-    for state, field in (("MASTER", "structured_reason"), ("BACKUP", "took_over")):
+    for state, field in (("MASTER", "why"), ("BACKUP", "took_over")):
         vrrp = vrrp_snapshot(state, became_master=1, **{field: Reason(kind)})
         assert node.columns(snapshots.node(vrrp=vrrp))["vrrpv3StatisticsNewMasterReason"] == [number]

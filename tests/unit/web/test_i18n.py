@@ -73,7 +73,7 @@ def test_compiled_catalogue_has_every_translation_and_no_header():
 
 
 def test_sentence_and_nested_reasons_are_translated_but_names_are_not():
-    refused = replace(REFUSED, structured_reason=Reason(Failure.REFUSED))
+    refused = replace(REFUSED, why=Reason(Failure.CONNECTION_REFUSED))
     virtual = service(server(1), server(2, up=False, in_plane=False, checks=(refused,)))
     sentences = explain.service(virtual, BalancerSnapshot(), NOW)
     assert [translate_message(sentence, "es") for sentence in sentences] == [

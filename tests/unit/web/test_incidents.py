@@ -18,7 +18,7 @@ LINK_DOWN = Reason("interface_down", ("eth0",))
 
 
 def transition(at, state, reason, name="VI_1"):
-    return Event(number=1, at=at, kind=EventKind.INSTANCE, name=name, state=state, structured_reason=reason)
+    return Event(number=1, at=at, kind=EventKind.INSTANCE, name=name, state=state, why=reason)
 
 
 def server_event(at, state, server="10.0.0.1"):

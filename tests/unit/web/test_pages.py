@@ -104,7 +104,7 @@ def test_table_is_sorted_with_unknown_values_last(sort, order):
         (checked(1, 0.19), "UP"),
         (checked(1, 0.2), "SLOW"),
         (checked(1, checks=(replace(REFUSED, suspended=True),)), "UNCHECKED"),
-        (checked(1, checks=(replace(REFUSED, structured_reason=Reason(ReasonKind.CHECK_NOT_RUN, ("x",))),)), "UNCHECKED"),
+        (checked(1, checks=(replace(REFUSED, why=Reason(ReasonKind.NOT_RUN, ("x",))),)), "UNCHECKED"),
         (checked(1, failures=1), "RETRYING"),
         (checked(1, recent_checks="+-++-+-+"), "UNSTABLE"),
         (checked(1, recent_checks="+-+---++", unused=Reason(ReasonKind.NOT_IN_PLANE)), "UP"),
@@ -160,7 +160,7 @@ def test_rows_have_their_labels_reasons_and_the_worst_marks():
         ("10.0.0.1:80", "", 0.25, False),
     ]
     assert [each.state for each in row.marks] == ["DOWN"] + ["UP"] * 19
-    stale = checked(3, checks=(replace(REFUSED, structured_reason=Reason(ReasonKind.STOPPED)),))
+    stale = checked(3, checks=(replace(REFUSED, why=Reason(ReasonKind.STOPPED)),))
     rows = service_rows(node(shop(failed, replace(failed, override="drain"), stale)))[0].servers
     assert [str(each.reason(NOW)) for each in rows] == ["TCP_CHECK: connection refused", "drain", "TCP_CHECK: stopped"]
 

@@ -44,7 +44,7 @@ def test_two_problems_of_one_subject_are_one_series() -> None:
     shown = node(service(presenting(1, EXPIRED, in_plane=False), presenting(2, soon)))
     assert len(health_of(shown).problems) == 2
     assert samples(shown, "relevo_problem") == [
-        ({"level": "warning", "kind": "certificate_ends", "subject": "certificate shop.example.com"}, 1.0)
+        ({"level": "warning", "kind": "certificate_expiry", "subject": "certificate shop.example.com"}, 1.0)
     ]
 
 

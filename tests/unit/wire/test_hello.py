@@ -26,7 +26,7 @@ def test_the_longest_message_fits_a_frame() -> None:
     sent = encode(longest, b"key", *ADDRESSES)
     assert len(sent) <= MAX_HELLO
     assert decode(sent, b"key", *ADDRESSES) == longest
-    explained = replace(longest, structured_reason=Reason(ReasonKind.TEXT, (longest.worst,)))
+    explained = replace(longest, why=Reason(ReasonKind.TEXT, (longest.worst,)))
     assert encode(explained, b"key", *ADDRESSES) == sent  # the receiver would reject a longer one, and consider the node down
     claiming = replace(
         longest, writers=(WriterClaim(2**32 - 1, 2**32 - 1, Rank.MASTER, MAX_TERM, MAX_TERM, MAX_CHANGES),) * MAX_CLAIMS

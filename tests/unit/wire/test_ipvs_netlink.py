@@ -116,16 +116,16 @@ def without(body, kind):
 def test_a_service_without_one_of_its_attributes_is_malformed(kind):
     with pytest.raises(Malformed) as refused:
         ipvs_netlink.read_service(without(dumped(Service(identity=WEB)), kind))
-    assert refused.value.fault is Fault.MISSING
+    assert refused.value.fault is Fault.MISSING_ATTRIBUTE
 
 
 BAD_ATTRIBUTES = [
-    ({1: b"\2"}, Fault.SIZE),
+    ({1: b"\2"}, Fault.ATTRIBUTE_SIZE),
     ({1: b"\3\0"}, Fault.VALUE),
-    ({3: b"abc"}, Fault.SIZE),
-    ({7: b"\0\0\0\0"}, Fault.SIZE),
-    ({9: b"\0"}, Fault.SIZE),
-    ({12: attribute(1, b"abc")}, Fault.SIZE),
+    ({3: b"abc"}, Fault.ATTRIBUTE_SIZE),
+    ({7: b"\0\0\0\0"}, Fault.ATTRIBUTE_SIZE),
+    ({9: b"\0"}, Fault.ATTRIBUTE_SIZE),
+    ({12: attribute(1, b"abc")}, Fault.ATTRIBUTE_SIZE),
 ]
 
 

@@ -96,7 +96,7 @@ BAD = [
     (CAPTURED + b"\0", [SyncDropReason.SIZE], 0),
     (changed(8, 2), [SyncDropReason.TYPE], 2),
     (changed(9, 99), [SyncDropReason.PROTOCOL], 2),
-    (changed(10, 0x10), [SyncDropReason.VERSION], 0),
+    (changed(10, 0x10), [SyncDropReason.ENTRY_VERSION], 0),
     (changed(11, 0x23), [SyncDropReason.ENTRY_LENGTH], 0),
     (changed(10, 0x0F, 0xFF), [SyncDropReason.TRUNCATED], 0),
     (changed(11, 0x25), [SyncDropReason.OPTION, SyncDropReason.TRUNCATED], 0),
@@ -104,7 +104,7 @@ BAD = [
     (changed(14, 0x18), [SyncDropReason.FLAGS], 2),
     (changed(14, 0x10), [], 3),
     (changed(17, 11), [SyncDropReason.STATE], 2),
-    (changed(28, 0xFF), [SyncDropReason.SECONDS], 2),
+    (changed(28, 0xFF), [SyncDropReason.TIME_OUT], 2),
     (changed(4, 4), [SyncDropReason.TRUNCATED], 3),
 ]
 

@@ -106,7 +106,7 @@ def test_a_changed_byte_fails_verification(message, data):
     changed = bytearray(authenticate(message, KEY))
     offset = data.draw(st.integers(0, len(changed) - 1))
     changed[offset] ^= data.draw(st.integers(1, 255))
-    expected = MessageDropReason.UNAUTHENTICATED if offset < len(MAGIC) else MessageDropReason.TAG
+    expected = MessageDropReason.UNAUTHENTICATED if offset < len(MAGIC) else MessageDropReason.BAD_TAG
     assert verify(bytes(changed), KEY) is expected
 
 
@@ -117,7 +117,7 @@ def test_truncated_message_is_rejected(message, data):
 
 
 def test_message_with_a_different_key_is_rejected():
-    assert verify(authenticate(MESSAGE, b"another"), KEY) is MessageDropReason.TAG
+    assert verify(authenticate(MESSAGE, b"another"), KEY) is MessageDropReason.BAD_TAG
 
 
 def test_kernel_message_is_unauthenticated_and_the_kernel_drops_ours():
@@ -135,16 +135,16 @@ def malformed(kind, body):
 @pytest.mark.parametrize(
     ("kind", "body", "refusal"),
     [
-        (0, b"", MessageDropReason.KIND),
-        (6, b"", MessageDropReason.KIND),
-        (5, bytes(12), MessageDropReason.BODY),
-        (5, bytes(8 + 65 * 8), MessageDropReason.BODY),
-        (1, b"", MessageDropReason.BODY),
-        (1, bytes((0, 1)) + bytes(8), MessageDropReason.BODY),
-        (1, bytes((0, MAX_SEEN + 1)) + bytes(8 + 16 * (MAX_SEEN + 1)), MessageDropReason.BODY),
-        (2, bytes(7), MessageDropReason.BODY),
-        (3, bytes(7), MessageDropReason.BODY),
-        (4, bytes(16), MessageDropReason.BODY),
+        (0, b"", MessageDropReason.MESSAGE_KIND),
+        (6, b"", MessageDropReason.MESSAGE_KIND),
+        (5, bytes(12), MessageDropReason.MESSAGE_BODY),
+        (5, bytes(8 + 65 * 8), MessageDropReason.MESSAGE_BODY),
+        (1, b"", MessageDropReason.MESSAGE_BODY),
+        (1, bytes((0, 1)) + bytes(8), MessageDropReason.MESSAGE_BODY),
+        (1, bytes((0, MAX_SEEN + 1)) + bytes(8 + 16 * (MAX_SEEN + 1)), MessageDropReason.MESSAGE_BODY),
+        (2, bytes(7), MessageDropReason.MESSAGE_BODY),
+        (3, bytes(7), MessageDropReason.MESSAGE_BODY),
+        (4, bytes(16), MessageDropReason.MESSAGE_BODY),
     ],
 )
 def test_malformed_body_is_rejected_despite_a_valid_tag(kind, body, refusal):

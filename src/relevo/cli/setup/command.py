@@ -218,14 +218,14 @@ def _check_firewall(parameters: Parameters, own: HostAddress) -> list[Finding]:
     if not parameters.servers:
         advice.append("# Also open the other ports of the service, such as UDP port 53 for DNS.")
     text = f"The firewall of this node {'drops' if is_closed else 'may drop'} {clients[0].traffic.description}."
-    return [Finding(Result.DOUBTFUL, text, advice)]
+    return [Finding(Result.NOTE, text, advice)]
 
 
 def _check_lease(own: HostAddress) -> list[Finding]:
     if not own.is_dynamic:
         return []
     advice = "The peers identify this node by it. If it comes from DHCP, reserve it on the DHCP server."
-    return [Finding(Result.DOUBTFUL, f"The address {own.address} is dynamic.", [advice])]
+    return [Finding(Result.NOTE, f"The address {own.address} is dynamic.", [advice])]
 
 
 def _with_free_router_id(parameters: Parameters, own: HostAddress) -> Parameters:
@@ -285,10 +285,10 @@ def _await_peers(observe: Callable[[], list[Finding]]) -> list[Finding]:
     if is_attended:
         echo("Waiting for the peers. Press Enter to stop waiting, or Ctrl-C to undo the setup of this node.")
     findings = _settled(observe)
-    if _has(findings, Result.FAILED) or not _has(findings, Result.NOT_JOINED):
+    if _has(findings, Result.FAILED) or not _has(findings, Result.TO_DO):
         return findings
     ends_at = time.monotonic() + (JOIN_WAIT_S if is_attended else UNATTENDED_JOIN_WAIT_S)
-    while _has(observe(), Result.NOT_JOINED) and time.monotonic() < ends_at:
+    while _has(observe(), Result.TO_DO) and time.monotonic() < ends_at:
         if select.select([sys.stdin] if is_attended else [], [], [], POLL_S)[0]:
             sys.stdin.buffer.readline()
             break

@@ -24,10 +24,10 @@ _COVERED_PROBLEMS: Final = frozenset(
 
 
 class Result(enum.Enum):
-    VERIFIED = "ok"
-    NOT_JOINED = "to do"
+    OK = "ok"
+    TO_DO = "to do"
     """A peer has not been heard, and need not have run ``join`` yet."""
-    DOUBTFUL = "note"
+    NOTE = "note"
     FAILED = "FAILED"
 
 
@@ -47,7 +47,7 @@ def findings_of(snapshot: Snapshot, parameters: Parameters, own: str, *, require
     if parameters.check is not None and not parameters.servers:
         findings += (_local_service(node, parameters.check) for node in (local, *heard))
     findings += _servers(snapshot, parameters.check)
-    is_role_awaited = local.role is Role.STANDBY and any(finding.result is Result.NOT_JOINED for finding in findings)
+    is_role_awaited = local.role is Role.STANDBY and any(finding.result is Result.TO_DO for finding in findings)
     findings.append(_vip(parameters.vip, [local, *peers], is_role_awaited=is_role_awaited))
     findings += _other_problems(snapshot)
     return findings
@@ -62,19 +62,19 @@ def _peer(address: str, node: Node | None, *, is_required: bool) -> Finding:
     if node is None or node.report is None:
         if is_required:
             return Finding(Result.FAILED, f"The peer {address} is not heard.", [firewall])
-        return Finding(Result.NOT_JOINED, f"The peer {address} is not heard yet.", ["Run sudo relevo join there."])
+        return Finding(Result.TO_DO, f"The peer {address} is not heard yet.", ["Run sudo relevo join there."])
     state = node.report.heartbeat_state
     if state != "ok":
         return Finding(Result.FAILED, f"The heartbeats of the peer {_label(node)} are {state or 'missing'}.", [firewall])
-    return Finding(Result.VERIFIED, f"The peer {_label(node)} is heard.")
+    return Finding(Result.OK, f"The peer {_label(node)} is heard.")
 
 
 def _local_service(node: Node, check: LocalCheck) -> Finding:
     service = node.service
     if service is not None and service.state == LocalServiceState.UP:
-        return Finding(Result.VERIFIED, f"The check passes on {_label(node)}.")
+        return Finding(Result.OK, f"The check passes on {_label(node)}.")
     if service is not None and service.state == LocalServiceState.OTHER_ROLE:
-        return Finding(Result.VERIFIED, f"The check finds another role on {_label(node)}.")
+        return Finding(Result.OK, f"The check finds another role on {_label(node)}.")
     if service is None or not service.reason:
         return Finding(Result.FAILED, f"The check has no result on {_label(node)}.", ["Run sudo relevo status there."])
     advice = f"Let the service answer on port {check.port} of all addresses, or correct the check in {DEFAULT_CONFIGURATION}."
@@ -92,12 +92,12 @@ def _servers(snapshot: Snapshot, configured: LocalCheck | None) -> Iterator[Find
         if any(check.awaited for check in server.checks):
             yield Finding(Result.FAILED, f"The server {server.endpoint} has not been checked.")
         elif server.standby:
-            yield Finding(Result.VERIFIED, f"The server {server.endpoint} has another role.")
+            yield Finding(Result.OK, f"The server {server.endpoint} has another role.")
         elif any(check.failures for check in server.checks):
             advice = ["Start its service, and open that port in its firewall.", *_login_advice(configured)]
             yield Finding(Result.FAILED, f"The server {server.endpoint} fails its check: {worst_check(server)}.", advice)
         else:
-            yield Finding(Result.VERIFIED, f"The server {server.endpoint} passes its check.")
+            yield Finding(Result.OK, f"The server {server.endpoint} passes its check.")
     if snapshot.balancer.servers and all(server.standby for server in snapshot.balancer.servers):
         yield Finding(Result.FAILED, "No server has the role.")
 
@@ -105,12 +105,12 @@ def _servers(snapshot: Snapshot, configured: LocalCheck | None) -> Iterator[Find
 def _vip(vip: str, nodes: Sequence[Node], *, is_role_awaited: bool) -> Finding:
     masters = [node for node in nodes if node.role is Role.MASTER]
     if len(masters) == 1:
-        return Finding(Result.VERIFIED, f"The VIP {vip} is on {_label(masters[0])}.")
+        return Finding(Result.OK, f"The VIP {vip} is on {_label(masters[0])}.")
     if masters:
         advice = "Allow IP protocol 112 between the nodes."
         return Finding(Result.FAILED, f"The VIP {vip} is on {' and '.join(map(_label, masters))}.", [advice])
     if is_role_awaited:
-        return Finding(Result.NOT_JOINED, f"No node has the VIP {vip} until the one with the role has joined.")
+        return Finding(Result.TO_DO, f"No node has the VIP {vip} until the one with the role has joined.")
     return Finding(Result.FAILED, f"No node has the VIP {vip}.", ["sudo relevo explain VI_1"])
 
 
@@ -131,13 +131,13 @@ def _other_problems(snapshot: Snapshot) -> Iterator[Finding]:
 def path_findings(results: Sequence[PathResult], vip: str) -> Iterator[Finding]:
     for result in results:
         if result.status is PathStatus.VERIFIED:
-            yield Finding(Result.VERIFIED, f"The server {result.server} accepts connections for the VIP.")
+            yield Finding(Result.OK, f"The server {result.server} accepts connections for the VIP.")
         elif result.status is PathStatus.FAILED:
             lacks_vip = result.reason is not None and result.reason.kind == ReasonKind.NO_VIP_ON_SERVER
             advice = server_settings(vip) if lacks_vip else ()
             yield Finding(Result.FAILED, f"The server {result.server} does not serve the VIP: {result.reason}.", advice)
         else:
-            yield Finding(Result.DOUBTFUL, f"The path to the server {result.server} is not verified: {result.reason}.")
+            yield Finding(Result.NOTE, f"The path to the server {result.server} is not verified: {result.reason}.")
 
 
 def server_settings(vip: str) -> list[str]:

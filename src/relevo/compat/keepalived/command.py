@@ -249,7 +249,7 @@ def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
     suffix = f"_{processes.instance}" if processes.instance else ""
     return {  # the names that keepalived writes; its manual page has other names
         "main": Path(arguments.value("pid") or directory / f"keepalived{suffix}.pid"),
-        "director": Path(arguments.value("vrrp_pid") or directory / f"vrrp{suffix}.pid"),
+        "vrrp": Path(arguments.value("vrrp_pid") or directory / f"vrrp{suffix}.pid"),
         "balancer": Path(arguments.value("checkers_pid") or directory / f"checkers{suffix}.pid"),
     }
 

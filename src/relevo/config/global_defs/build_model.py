@@ -98,7 +98,7 @@ def _directors(defaults: Fields) -> Directors:
             if defaults.given(keyword):
                 message = f"{keyword.key} has no effect without directors"
                 defaults.report(Severity.WARNING, keyword.key, message, "add 'directors' with the addresses of all nodes")
-    elif directors.yields_without_proof and not directors.witnesses and len(directors.addresses) < 3:
+    elif directors.yields_without_quorum and not directors.witnesses and len(directors.addresses) < 3:
         message = "no_quorum_policy yield is ignored for two nodes without a witness: if one failed, the other would yield"
         defaults.report(Severity.WARNING, NO_QUORUM_POLICY.key, message, "add a witness, such as the clients' router")
     return directors

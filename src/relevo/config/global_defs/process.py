@@ -194,7 +194,7 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("process_name", Argument(_process_name, "NAME"), "name of the supervisor process in ps and top", target="name", default_text="relevo"),
     Keyword("vrrp_rt_priority", _REALTIME, "real-time priority of the VRRP process", default_text=f"{DEFAULT_REALTIME_PRIORITY} where the kernel allows it"),
     PROCESS_NAMES,
-    *_worker_keywords("vrrp", "VRRP", "director"),
+    *_worker_keywords("vrrp", "VRRP", "vrrp"),
     *_worker_keywords("checker", "balancer", "balancer"),
     Keyword("checker_rt_priority", _REALTIME, "real-time priority of the balancer process"),
     Keyword(

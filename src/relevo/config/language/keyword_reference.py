@@ -40,7 +40,7 @@ class Entry(msgspec.Struct, frozen=True):
     meaning: str
     instead: str  # the preferred keyword, if this is a deprecated name or a misspelling
     standing: SupportLevel
-    reason: str = msgspec.field(name="why")  # set if the keyword has no effect
+    why: str  # set if the keyword has no effect
 
 
 def blocks() -> Iterator[Block]:
@@ -83,7 +83,7 @@ def entry(block: Block, keyword: Keyword[Any]) -> Entry:
         meaning=keyword.help + REPEATED.get((keyword.repeat, argument.takes_block), ""),
         instead=keyword.alias_of,
         standing=keyword.support,
-        reason=keyword.reason,
+        why=keyword.reason,
     )
 
 

@@ -53,29 +53,29 @@ class Repeat(enum.Enum):
     """Every occurrence is a separate value, as with ``real_server``."""
 
 
-class SupportLevel(enum.Enum):
+class SupportLevel(enum.StrEnum):
     """Relevo's level of support for a keepalived keyword."""
 
-    SUPPORTED = "works"
-    NO_EFFECT = "accepted, no effect here"
+    SUPPORTED = "supported"
+    NO_EFFECT = "no effect"
     """It is parsed and validated, but the result is the same without it. ``Keyword.reason`` gives the reason."""
-    NOT_IMPLEMENTED = "comes with a later version"
+    NOT_IMPLEMENTED = "not implemented"
     """It is parsed and validated, but its function is missing."""
 
 
 class Role(enum.Enum):
     """The meaning of a keyword's value for the tools that rewrite a file: ``relevo lab`` and ``relevo pair``."""
 
-    ENDPOINT = "an address and a port"
-    INTERFACE = "an interface, or a block of them"
-    INTERVAL = "a time that the lab shortens"
-    FORWARDING = "a forwarding method"
-    ROUTES = "a block of routes"
-    OWN_ADDRESS = "an address of this node"
-    OWN_ADDRESSES = "a block of addresses of this node"
-    PEER_ADDRESS = "the peer's address, unless it is a router"
-    NODE_NAME = "the name of this node"
-    MAY_NAME_NODE = "a word that may contain the name of this node"
+    ENDPOINT = enum.auto()  # an address and a port
+    INTERFACE = enum.auto()  # an interface, or a block of them
+    INTERVAL = enum.auto()  # a time that the lab shortens
+    FORWARDING = enum.auto()  # a forwarding method
+    ROUTES = enum.auto()  # a block of routes
+    OWN_ADDRESS = enum.auto()  # an address of this node
+    OWN_ADDRESSES = enum.auto()  # a block of addresses of this node
+    PEER_ADDRESS = enum.auto()  # the peer's address, unless it is a router
+    NODE_NAME = enum.auto()  # the name of this node
+    MAY_NAME_NODE = enum.auto()  # a word that may contain the name of this node
 
 
 class Keyword(msgspec.Struct, Generic[T], frozen=True):

@@ -72,7 +72,7 @@ SYN_CHALLENGE: Final[Keyword[int | None]] = Keyword(
     Argument(_syn_challenge, "[on|off|above N]", "SYNs/s", "1..2³²-1"),
     "SYN flood protection (ebpf data plane): an unverified client must answer a challenge before it reaches a real server; `on`: "
     "always; `above N`: while unverified clients send more than N SYNs per second; `off`: never",
-    target="syn_proof",
+    target="syn_challenge",
     default_text="off",
     since=RELEVO_ONLY,
 )
@@ -116,4 +116,6 @@ def flood_protection_settings(fields: Fields, protocol: Protocol) -> FloodProtec
         fields.report(Severity.WARNING, SRC_IPMASK.key, message, "remove the line")
         v4, v6 = default_of(fields.block, SRC_IPMASK)
     limits = {} if rate is None else {"src_conn_rate": rate.rate, "src_conn_burst": rate.burst}
-    return FloodProtectionSettings(syn_proof=syn_challenge, src_conn_cur=max_open, src_prefix_v4=v4, src_prefix_v6=v6, **limits)
+    return FloodProtectionSettings(
+        syn_challenge=syn_challenge, src_conn_cur=max_open, src_prefix_v4=v4, src_prefix_v6=v6, **limits
+    )

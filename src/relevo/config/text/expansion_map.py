@@ -37,7 +37,7 @@ class ExpandedLine(Line):
         """Return the position of a word in the written line; of the whole line if the words cannot be matched up."""
         chain = self.chain
         if not self.written.rstrip().endswith(self.text):
-            chain = (Step(StepKind.BECOMES, self.file, self.number, masked_line(self.text)), *chain)
+            chain = (Step(StepKind.READ_AS, self.file, self.number, masked_line(self.text)), *chain)
         written, expanded = located_words(self.written), located_words(self.text)
         skipped = len(written) - len(expanded)  # the words of an @id prefix
         words_match = skipped == 0 or (skipped > 0 and words(self.written)[skipped:] == words(self.text))
@@ -78,7 +78,7 @@ class Origin(msgspec.Struct, frozen=True, gc=False):
 
 @lru_cache(maxsize=64)  # a loop uses the same definitions in every iteration
 def _with_step(chain: tuple[Step, ...], file: str, number: int) -> tuple[Step, ...]:
-    step = Step(StepKind.EXPANDED, file, number)
-    if step in chain or sum(earlier.kind is StepKind.EXPANDED for earlier in chain) >= MAX_STEPS:
+    step = Step(StepKind.WITH_THE_DEFINITION_AT, file, number)
+    if step in chain or sum(earlier.kind is StepKind.WITH_THE_DEFINITION_AT for earlier in chain) >= MAX_STEPS:
         return chain
     return (step, *chain)

@@ -73,8 +73,8 @@ def parse(
     """Parse ``text`` and its includes; malformed parts are reported and ignored. With a ``grammar``, braces are repaired."""
     parser = _Parser(diagnostics)
     parts = parser.read(Preprocessor(reader, diagnostics, environment).parts(text, file))
-    was_cut_off = parser.count > MAX_STATEMENTS  # blocks are then open even if the braces match
-    if (parser.brace_errors or parser.open_blocks) and not was_cut_off:
+    was_partitioned = parser.count > MAX_STATEMENTS  # blocks are then open even if the braces match
+    if (parser.brace_errors or parser.open_blocks) and not was_partitioned:
         parser = _RepairingParser(diagnostics)
         parser.reread(parts, None if grammar is None else grammar())
     parser.finish()

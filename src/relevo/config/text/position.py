@@ -10,9 +10,9 @@ import msgspec
 
 
 class StepKind(enum.StrEnum):
-    INCLUDED = "included from"
-    EXPANDED = "with the definition at"
-    BECOMES = "read as"
+    INCLUDED_FROM = "included from"
+    WITH_THE_DEFINITION_AT = "with the definition at"
+    READ_AS = "read as"
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -25,7 +25,7 @@ class Step(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         return (
-            f"{self.kind.value}: {self.text}" if self.kind is StepKind.BECOMES else f"{self.kind.value} {self.file}:{self.line}"
+            f"{self.kind.value}: {self.text}" if self.kind is StepKind.READ_AS else f"{self.kind.value} {self.file}:{self.line}"
         )
 
 

@@ -159,7 +159,7 @@ class Preprocessor:
             yield line, words
         elif words.all and words.all[0] in INCLUDES:
             for included in self._includer.files(line, words.all, outer):
-                chain = (Step(StepKind.INCLUDED, line.file, line.number), *line.position().chain)
+                chain = (Step(StepKind.INCLUDED_FROM, line.file, line.number), *line.position().chain)
                 yield from self.parts(included.text, included.path, chain, (*outer, line.file))
         elif words.all:
             yield line, words

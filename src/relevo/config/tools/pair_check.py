@@ -94,13 +94,13 @@ def _check_two(first: Node, second: Node, nodes: Sequence[Node]) -> Iterator[Dia
     yield from _router_ids(first, second)
     explained: set[Section] = set()  # a general message would repeat a specific one
     for sections, diagnostics in (
-        ((Section.INSTANCES, Section.VIPS), _instances(first, second, pairs, nodes)),
+        ((Section.VRRP_INSTANCE, Section.VIRTUAL_IPADDRESS), _instances(first, second, pairs, nodes)),
         ((), _own_addresses(first, second)),
-        ((Section.INSTANCES,), _sync_groups(first, second, pairs)),
+        ((Section.VRRP_INSTANCE,), _sync_groups(first, second, pairs)),
         ((Section.DIRECTORS,), _directors(first, second)),
         ((), _extensions(first, second)),
-        ((Section.SYNC,), _sync_daemons(first, second)),
-        ((Section.SERVICES, Section.SERVERS), _services(first, second)),
+        ((Section.LVS_SYNC_DAEMON,), _sync_daemons(first, second)),
+        ((Section.VIRTUAL_SERVER, Section.REAL_SERVER), _services(first, second)),
     ):
         for diagnostic in diagnostics:
             yield diagnostic
@@ -126,7 +126,7 @@ def _other_settings(first: Node, second: Node, pairs: Pairs, sections: set[Secti
             continue
         if differing := block.differences(counterpart):
             listed = ", ".join(differing[:MAX_LISTED]) + (", …" if differing[MAX_LISTED:] else "")
-            subject = {Section.CHECKS: "the health checks of ", Section.SERVERS: "the settings of "}.get(block.section, "")
+            subject = {Section.CHECKS: "the health checks of ", Section.REAL_SERVER: "the settings of "}.get(block.section, "")
             message = f"{' '.join(block.path)} differs from the one in {first.describe()} in {subject}{listed}"
             hint = "use the same settings on all nodes"
             yield second.diagnostic(Severity.WARNING, message, hint, *block.path, keyword=block.path[0])

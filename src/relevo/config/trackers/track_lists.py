@@ -134,7 +134,7 @@ TRACKS: Final[dict[TrackerKind, Keyword[Any]]] = {
         "bfd_instance names to track: a session that is down causes FAULT or, with a weight, changes the priority",
         repeat=Repeat.JOIN,
     ),
-    TrackerKind.SERVICE: Keyword(
+    TrackerKind.VIRTUAL_SERVER: Keyword(
         "track_virtual_server",
         _references("a virtual server", syntax="ADDRESS PORT|fwmark N|group NAME", read_name=_service),
         "virtual servers to track: loss of quorum causes FAULT or, with a weight, changes the priority",
@@ -184,7 +184,7 @@ class TrackerResolver:
     def _resolve(self, kind: TrackerKind, entry: Located[Reference], fields: Fields) -> list[Tracked]:
         """Resolve a line to one tracker, or to each virtual server that has the address."""
         reference = entry.value
-        if kind is TrackerKind.SERVICE:
+        if kind is TrackerKind.VIRTUAL_SERVER:
             names = self._service_names.get(reference.name, [])
             if not names:
                 message = f"virtual server '{reference.name}' does not exist: ignored"

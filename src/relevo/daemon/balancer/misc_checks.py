@@ -84,7 +84,7 @@ def _result_of_script(check: MiscCheck, response: CheckEnded) -> Result:
         return Result()
     if check.dynamic and status >= FIRST_WEIGHT:
         return Result(detail=response.reason, weight=Weight(status - FIRST_WEIGHT, instead=True))
-    return Result(Failure.SCRIPT, response.reason)
+    return Result(Failure.SCRIPT_FAILED, response.reason)
 
 
 class MiscCommands:

@@ -90,7 +90,7 @@ class BgpComponent(WorkerComponent[ToWorker]):
                 self._next_hop = NextHopInterface(f"{self._declared.control} {self._declared.file}")
             except HostError as error:
                 problem = f"{error}: BGP routes will stay announced if all Relevo processes are killed at once"
-        self.report(raise_or_clear(Kind.PROCESS_LIMITED, "process bgp", problem))
+        self.report(raise_or_clear(Kind.PROCESS_LIMITED, "bgp process", problem))
 
     def _close(self) -> None:
         """Remove the interface, which forces the routing daemon to withdraw any remaining routes."""

@@ -129,7 +129,7 @@ class _HostNetwork:
         if instance.source_address == address and self._has_no_source(instance):
             return Severity.WARNING, f"{address} is both a VIP and the source of adverts: {removal}, and stays in FAULT"
         # With ``no_quorum_policy yield`` Relevo's own VIPs expire too, and Linux before 5.18 does not record their origin.
-        if not listed.flags & rtnetlink.PERMANENT and not self._configuration.directors.yields_without_proof:
+        if not listed.flags & rtnetlink.PERMANENT and not self._configuration.directors.yields_without_quorum:
             return Severity.WARNING, f"{address} is a dynamic address of {device}, such as a DHCP lease: {removal}"
         if self._has_own_address(device, ipv6=ipv6) or (ipv6 and is_link_local(address)):
             return None

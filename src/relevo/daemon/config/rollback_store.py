@@ -163,7 +163,7 @@ class RollbackStore:
         if former is not None and unconfirmed is not None:
             unconfirmed = replace(unconfirmed, fallback=former)
         if unconfirmed is not None and unconfirmed.reason == _NO_RESULT:  # a failed verification keeps its own reason
-            unconfirmed = replace(unconfirmed, reason=str(Reason(ReasonKind.ROLLED_BACK)))
+            unconfirmed = replace(unconfirmed, reason=str(Reason(ReasonKind.PREVIOUS_RESTORED)))
         self._write(replace(self._index, present=former, unconfirmed=unconfirmed))
 
     # -- verified reloads --------------------------------------------------------------------------------------

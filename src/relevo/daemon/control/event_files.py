@@ -3,14 +3,15 @@
     events.jsonl, events.1.jsonl                  all except real server events; a full file is rotated to the second name
     server-events.jsonl, server-events.1.jsonl    real server events, which are numerous and must not displace the others
 
-A line that a later release wrote is skipped without affecting the others.
+The names in the lines of earlier releases are converted when they are read. A line that a later release wrote is skipped
+without affecting the others.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from relevo.daemon.state_store import StateStore
 from relevo.host.files.state_file import StateName
 from relevo.host.files.undo_record import BOOT_ID
+from relevo.migrations.rename import with_current_names
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.event_history import Event, EventKind, EventState
 
@@ -33,9 +35,17 @@ class _Line(msgspec.Struct, frozen=True):
     run: float
     boot: str  # prefix of the boot ID; empty if it could not be read
     event: Event
+    names: int = 0  # 0 in the lines of releases up to 0.4.0
 
 
-_decode = msgspec.json.Decoder(_Line).decode
+_NAMES: Final = 1
+
+
+def _decode(text: bytes) -> _Line:
+    fields = msgspec.json.decode(text, type=dict[str, Any])
+    if not fields.get("names"):
+        fields = with_current_names(fields, _Line)
+    return msgspec.convert(fields, _Line)
 
 
 class EventFiles:
@@ -58,7 +68,7 @@ class EventFiles:
     def append(self, events: Iterable[Event]) -> None:
         by_file: dict[StateName, list[bytes]] = {}
         for event in events:
-            line = msgspec.json.encode(_Line(self._run, self._boot, event))
+            line = msgspec.json.encode(_Line(self._run, self._boot, event, _NAMES))
             by_file.setdefault(_SERVERS if event.kind is EventKind.SERVER else _OTHERS, []).append(line + b"\n")
         for name, lines in by_file.items():
             self._state.append(name, b"".join(lines))

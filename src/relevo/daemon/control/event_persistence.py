@@ -41,7 +41,7 @@ class EventPersistence(Component):
             self._enqueue(event)
         if crash_reason is not None:
             self.daemon.log(f"the previous run on this node ended abnormally: {crash_reason}")
-            store.add(EventKind.DAEMON, "relevo", EventState.CRASHED, crash_reason)
+            store.add(EventKind.DAEMON, "relevo", EventState.HAD_CRASHED, crash_reason)
 
     async def shutdown(self) -> None:
         self._write()

@@ -69,7 +69,7 @@ class HistoryStore:
 
             self._offset = self._clock.offset  # update first, because ``add`` calls this method again
             reason = Reason(ReasonKind.SET_FORWARD if step_s > 0 else ReasonKind.SET_BACK, (format_duration(abs(step_s)),))
-            self.add(EventKind.DAEMON, "clock", EventState.CLOCK_SET, reason)
+            self.add(EventKind.DAEMON, "clock", EventState.SET, reason)
 
     async def _in_period(self, request: schema.Events, limit: int) -> list[Event]:
         since_at = -math.inf if request.since_at is None else request.since_at

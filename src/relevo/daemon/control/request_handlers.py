@@ -128,7 +128,7 @@ async def _events(request: schema.Events, daemon: Daemon) -> schema.EventList:
 async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
     from relevo.node.recorder.recording_file import encode_recording  # imported lazily: most daemons never need it
 
-    recordings = {"director": daemon.find(VrrpComponent).recording, "balancer": balancer_of(daemon).recording}
+    recordings = {"vrrp": daemon.find(VrrpComponent).recording, "balancer": balancer_of(daemon).recording}
     # This takes about a second, so it runs in a thread to avoid delaying other requests.
     content = await asyncio.to_thread(encode_recording, recordings, __version__, _node_name(daemon), time.time())
     return schema.Recording(content.decode())

@@ -41,7 +41,7 @@ RELEVO_FILES: Final = {
     JSON: "relevo.json",
 }
 """The dump signals of keepalived(8), "SIGNALS", and Relevo's own file for each."""
-DESCRIBED_WORKERS: Final = {"": "director", "_bfd": "director", "_check": "balancer"}
+DESCRIBED_WORKERS: Final = {"": "vrrp", "_bfd": "vrrp", "_check": "balancer"}
 """The worker whose state is in each of keepalived's state dumps, by the suffix of the file name."""
 PRIVATE_MODE: Final = 0o600
 """The mode of Relevo's own files, and of keepalived's if no umask is configured."""
@@ -103,7 +103,7 @@ class DumpsComponent(Component):
         errors = [await self._replace(path, text, mode, snapshot.missing_reason(role)) for path, text, role in dumps]
         is_statistics = number in (STATS, STATS_CLEAR)  # unlike the whole snapshot, they cannot show that a section is missing
         text = msgspec.json.format(msgspec.json.encode(snapshot.vrrp if is_statistics else snapshot), indent=2).decode() + "\n"
-        missing = snapshot.missing_reason("director") if is_statistics else ""
+        missing = snapshot.missing_reason("vrrp") if is_statistics else ""
         errors.append(await self._replace(self.daemon.options.runtime / RELEVO_FILES[number], text, PRIVATE_MODE, missing))
         if number == STATS_CLEAR:
             self._statistics.clear(snapshot)
@@ -119,10 +119,10 @@ class DumpsComponent(Component):
         declared, processes = configuration.global_defs.dumps, configuration.global_defs.processes
         if number == JSON:
             if path := self._path(declared.json, "keepalived.json"):
-                yield path, json_dump(configuration, snapshot, self._statistics.counters(snapshot)), "director"
+                yield path, json_dump(configuration, snapshot, self._statistics.counters(snapshot)), "vrrp"
         elif number != DATA:
             if path := self._path(declared.stats, "keepalived.stats"):
-                yield path, keepalived_dumps.statistics(self._statistics.counters(snapshot)), "director"
+                yield path, keepalived_dumps.statistics(self._statistics.counters(snapshot)), "vrrp"
         elif path := self._path(declared.state, "keepalived.data"):
             names = (os.path.basename(processes.net_namespace), processes.instance) if declared.use_instance else ()
             instance = f".{'_'.join(filter(None, names))}" if any(names) else ""

@@ -127,7 +127,7 @@ class DbusComponent(WorkerComponent[ToWorker]):
         match event:
             case InstanceChanged(name=name) | InstanceHandover(name=name) if name in self._objects:
                 self._set_state(name, self._vrrp_state(name))
-            case WorkerGivenUp(name="director"):  # the supervisor has removed the VIPs
+            case WorkerGivenUp(name="vrrp"):  # the supervisor has removed the VIPs
                 for name in self._objects:
                     self._set_state(name, State.FAULT)
 

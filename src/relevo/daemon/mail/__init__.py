@@ -16,5 +16,5 @@ ROLE: Final = Role(
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
     files=RESOLVER_FILES,
     threads=True,
-    modules=(*TLS, "relevo.alerts.legacy_queue", "relevo.alerts.mail_outbox", "relevo.alerts.webhook"),
+    modules=(*TLS, "relevo.migrations.eml_alerts", "relevo.alerts.mail_outbox", "relevo.alerts.webhook"),
 )

@@ -58,7 +58,7 @@ class AlertsComponent(Component):
                 self._forget_failures(configuration)
             case ShutdownNotice(services=services):
                 self.dispatcher.shutdown(services)
-            case WorkerGivenUp(name="director"):
+            case WorkerGivenUp(name="vrrp"):
                 self.dispatcher.vrrp_process_lost()
             case ReconcileResult() | InstanceChanged(state="MASTER"):
                 self._notifier.release()

@@ -285,7 +285,7 @@ class PendingAlerts:
         self._save()
         text = f"mail process {reason}: retrying in {RESTART_S:g} s"
         # The problem is renewed if the retry fails.
-        self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "process mail", text, expires_after_s=2 * RESTART_S))
+        self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "mail process", text, expires_after_s=2 * RESTART_S))
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
 
 

@@ -76,14 +76,14 @@ def _enter_queue_directory(directory: Path) -> list[str]:
 
 class Mailer:
     def __init__(self, channel: AsyncChannel[ToWorker], default_sender: DefaultSender) -> None:
-        from relevo.alerts import legacy_queue
         from relevo.alerts.mail_outbox import MailOutbox
         from relevo.alerts.spool import Spool, Unsaved
         from relevo.alerts.webhook import WebhookOutbox
+        from relevo.migrations import eml_alerts
 
         self.channel = channel
         self._unsaved = Unsaved()
-        spool = Spool(Path(), legacy_format=(legacy_queue.SUFFIX, legacy_queue.convert_eml), unsaved=self._unsaved)
+        spool = Spool(Path(), legacy_format=(eml_alerts.SUFFIX, eml_alerts.convert_eml), unsaved=self._unsaved)
         self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, default_sender)
         spool = Spool(Path(), ".webhook", unsaved=self._unsaved)
         self.webhook = WebhookOutbox(spool, channel.send, partial(self._secret, "webhook"), self._report)

@@ -127,9 +127,9 @@ class SnmpComponent(WorkerComponent[ToWorker]):
         try:
             await self._resolve_default_sender(configuration.global_defs)
             match request.resource:
-                case Resource.VRRP_SNAPSHOT:
+                case Resource.VRRP:
                     fields = await self._vrrp.get() | _program_files(each.script for each in configuration.trackers.scripts)
-                case Resource.BALANCER_SNAPSHOT:
+                case Resource.BALANCER:
                     fields = await self._balancer.get() | _program_files(_service_scripts(configuration))
                 case Resource.CONNECTION:
                     fields["error"] = await self._pass_connection(self._pair[0])

@@ -19,8 +19,8 @@ from relevo.snmp.traps import ServicesStopped
 
 class Resource(enum.Enum):
     CONNECTION = "connection"
-    VRRP_SNAPSHOT = "vrrp"
-    BALANCER_SNAPSHOT = "balancer"
+    VRRP = "vrrp"
+    BALANCER = "balancer"
 
 
 class Request(msgspec.Struct, frozen=True, tag=True):

@@ -89,10 +89,10 @@ class _Worker:
         return received
 
     async def _vrrp_snapshot(self) -> VrrpSnapshot:
-        return (await self._request(Resource.VRRP_SNAPSHOT)).vrrp
+        return (await self._request(Resource.VRRP)).vrrp
 
     async def _balancer_snapshot(self) -> BalancerSnapshot:
-        return (await self._request(Resource.BALANCER_SNAPSHOT)).balancer
+        return (await self._request(Resource.BALANCER)).balancer
 
     async def _connect(self) -> socket.socket:
         await self._request(Resource.CONNECTION)

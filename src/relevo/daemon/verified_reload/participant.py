@@ -185,7 +185,7 @@ class _Change:
         self._publish(plan, new, {}, snapshot)
         if accepted := await require_passed_trials(daemon, new, plan, snapshot, force=self._command.force):
             self._accepted_failures = f"--force has accepted that {accepted}"
-        self._changes_access = any(each.reason.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences)
+        self._changes_access = any(each.why.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences)
 
     def _publish(self, plan: ReloadPlan, new: Configuration, lists: Mapping[str, str], snapshot: Snapshot) -> None:
         """Put the plan into the responses to the coordinator. ``lists`` are the copies that would replace the prefix lists."""
@@ -214,7 +214,7 @@ class _Change:
         async with daemon.reload_lock:
             if self._detect_other_reload():
                 return
-            before, previous = (await daemon.snapshot()).require("director", "balancer"), daemon.configuration
+            before, previous = (await daemon.snapshot()).require("vrrp", "balancer"), daemon.configuration
             for path, digest in content_digests(self._candidate.configuration).items():
                 if digest != self._referenced[path]:
                     raise ControlError(f"{path} has changed since the trials")

@@ -130,7 +130,7 @@ class ReloadWatch:
             yield f"{name} cannot serve remote clients: {snapshot.host.obstacles[name]}"
 
     def _findings(self, snapshot: Snapshot, now: float) -> Iterator[PhaseResult]:
-        if missing := snapshot.missing_reason("director", "balancer"):
+        if missing := snapshot.missing_reason("vrrp", "balancer"):
             yield PhaseResult(Symbol.PENDING, missing)
             return
         yield from self._changed_checks(snapshot)

@@ -1,4 +1,4 @@
-"""The VRRP process (role name "director"): VRRP, BFD, the VIPs of this node, and the messages between directors."""
+"""The VRRP process: VRRP, BFD, the VIPs of this node, and the messages between nodes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, Rol
 from relevo.host.processes import privileges
 
 ROLE: Final = Role(
-    name="director",
+    name="vrrp",
     user="relevo-vrrp",
     fallback_uid=64841,
     purpose="exchanges adverts and ARP on raw sockets, exchanges hellos and heartbeats, and configures addresses",
@@ -20,7 +20,7 @@ ROLE: Final = Role(
 )
 
 ENTRY: Final = ComponentSpec(
-    "director",
+    "vrrp",
     lazy_factory("relevo.daemon.vrrp.component:VrrpComponent"),
     needed=lambda file, _: bool(file.vrrp_instances or file.static or file.bfd_sessions or file.directors.addresses),
     roles=(ROLE,),

@@ -62,7 +62,7 @@ class Listeners:
                     self._listen_for_owners(effect.borrowed, effect.shared)
             except HostError as error:
                 problem = str(error)
-        self._report(raise_or_clear(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
+        self._report(raise_or_clear(Kind.PROCESS_LIMITED, "address conflict detection", problem))
 
     def _listen_for_owners(self, addresses: frozenset[str], shared: frozenset[str]) -> None:
         if self._owners is None and (addresses or shared):
@@ -78,9 +78,9 @@ class Listeners:
         try:
             listener = self._undelivered[ipv6, with_ah] = IcmpErrorListener(ipv6=ipv6, with_ah=with_ah)
             self._epoll.register(listener.fileno(), _ONCE)
-            self._report(ClearProblem(Kind.PROCESS_LIMITED, "the watch for peers"))
+            self._report(ClearProblem(Kind.PROCESS_LIMITED, "unicast peer monitoring"))
         except HostError as error:
-            self._report(RaiseProblem(Kind.PROCESS_LIMITED, "the watch for peers", str(error)))
+            self._report(RaiseProblem(Kind.PROCESS_LIMITED, "unicast peer monitoring", str(error)))
 
     def read(self, ready: list[int]) -> None:
         """Read the sockets whose descriptors are ``ready``, and pause them."""

@@ -63,8 +63,8 @@ class FailoverReasons:
     def recover(self, transitions: Iterable[Event], crash_reason: Reason | None) -> None:
         """Restore the takeovers that previous daemons recorded, and how the last daemon ended if it crashed."""
         for event in transitions:
-            if event.structured_reason and event.structured_reason.kind in TAKEOVERS:
-                self._last_takeovers[event.name] = _Takeover(event.at, event.structured_reason)
+            if event.why and event.why.kind in TAKEOVERS:
+                self._last_takeovers[event.name] = _Takeover(event.at, event.why)
         if crash_reason is not None:  # time 0: the real time is unknown, but precedes any open takeover
             self._step_downs |= {
                 name: _StepDown(one.virtual_router_id, crash_reason, 0.0) for name, one in self._instances.items()
@@ -190,9 +190,9 @@ class FailoverReasons:
 
     def _annotate_instance(self, router: InstanceSnapshot) -> InstanceSnapshot:
         reasons, takeover = self._reasons.get(router.name), self._last_takeovers.get(router.name)
-        current = router.structured_reason
+        current = router.why
         if reasons and current and _without_cause(reasons[0]) == _without_cause(current):  # the same transition
-            router = replace(router, reason=str(reasons[1]), structured_reason=reasons[1])
+            router = replace(router, reason=str(reasons[1]), why=reasons[1])
         if takeover is not None:
             router = replace(router, took_over_at=takeover.at, took_over=takeover.reason)
         return router

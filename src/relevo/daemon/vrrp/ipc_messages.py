@@ -42,7 +42,7 @@ from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSna
 class SnapshotResponse(Response, frozen=True, tag=True):
     snapshot: VrrpSnapshot
     directors: tuple[DirectorPeerSnapshot, ...] = ()
-    unreachable_directors: tuple[UnreachableDirectorSnapshot, ...] = msgspec.field(default=(), name="silent_directors")
+    unreachable_directors: tuple[UnreachableDirectorSnapshot, ...] = ()
 
 
 class CommandOutcomes(Response, frozen=True, tag=True):

@@ -33,7 +33,6 @@ from relevo.host.sockets.peer_sockets import (
 )
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
-from relevo.model.stored_names import HEARTBEAT_CHANNEL_SUBJECT
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.inputs import PeerDigests, PeerWriters
 from relevo.node.vrrp.command_exchange import (
@@ -274,9 +273,7 @@ class PeerIo:
         try:
             sock = HeartbeatSocket(own, others)
         except HostError as error:
-            self._send(
-                RaiseProblem(Kind.NOT_IN_EFFECT, HEARTBEAT_CHANNEL_SUBJECT, str(error), expires_after_s=3 * HELLO_INTERVAL_S)
-            )
+            self._send(RaiseProblem(Kind.NOT_IN_EFFECT, "heartbeat channel", str(error), expires_after_s=3 * HELLO_INTERVAL_S))
             return
         self._heartbeats = _Heartbeats(HeartbeatMachine(own, others, key, random.SystemRandom().random(), now), sock)
         self._heartbeats.machine.set_keys(*self.keys)

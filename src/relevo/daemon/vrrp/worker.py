@@ -103,7 +103,7 @@ def serve(
         worker.peers.sender.receive(status)
     worker.scheduling = scheduling
     libc.freeze_and_trim_memory()
-    channel.send(process_limits_report("director", limitations))
+    channel.send(process_limits_report("vrrp", limitations))
     channel.send(Ready())
     worker.run()
     sock.setblocking(True)  # no advert is due any more, and the last messages must arrive

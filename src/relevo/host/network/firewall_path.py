@@ -62,13 +62,20 @@ _AFTER_TRANSLATION: Final = (Chains(Hook.FORWARD, range(_IPVS_FORWARD_PRIORITY, 
 
 
 class Stage(enum.Enum):
-    """The values describe the packets in a message."""
+    REQUEST = enum.auto()
+    FORWARDED = enum.auto()
+    REPLY = enum.auto()
+    CONTINUATION = enum.auto()
+    CLOSE = enum.auto()
 
-    REQUEST = "its clients"
-    FORWARDED = "the requests to {server}"
-    REPLY = "the replies of {server}"
-    CONTINUATION = "the packets that the clients of {server} send after their SYN"
-    CLOSE = "the FIN and RST segments of the clients of {server}"
+
+PACKETS_OF_STAGE: Final = {
+    Stage.REQUEST: "its clients",
+    Stage.FORWARDED: "the requests to {server}",
+    Stage.REPLY: "the replies of {server}",
+    Stage.CONTINUATION: "the packets that the clients of {server} send after their SYN",
+    Stage.CLOSE: "the FIN and RST segments of the clients of {server}",
+}
 
 
 class Connection(NamedTuple):

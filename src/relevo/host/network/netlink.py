@@ -257,7 +257,7 @@ class GenericNetlink:
         """Look up the ID of a family, which the kernel assigns when the module is loaded."""
         replies = self._socket.request(lambda number: netlink.get_family(name, number))
         if not replies:
-            raise Malformed(netlink.Fault.MISSING, "family")
+            raise Malformed(netlink.Fault.MISSING_ATTRIBUTE, "family")
         return netlink.family_of(replies[-1])
 
 

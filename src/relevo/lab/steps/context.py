@@ -1,10 +1,10 @@
 """Base classes for drill steps, and the context in which they run.
 
-A step is a method of a ``Steps`` class. It changes the ``cluster`` and uses the ``Context`` to wait until the directors report
+A step is a method of a ``Steps`` class. It changes the ``cluster`` and uses the ``Context`` to wait until the nodes report
 the expected state. The time limit is derived from the configuration. Finally the step records which emails are expected:
 
     self.cluster.stop_director(master)
-    took_s = self.context.wait("another director is master", has_new_master, self.expectations.shutdown_bound_s())
+    took_s = self.context.wait("another node is master", has_new_master, self.expectations.shutdown_bound_s())
     self.expected_mail.transition(master, "STOP")
     return f"after {took_s:.1f} s"
 
@@ -99,12 +99,12 @@ class Context:
         return snapshots
 
     def running_directors(self) -> list[Host]:
-        """Return the directors that reply on their control socket."""
+        """Return the nodes that reply on their control socket."""
         running = self.snapshots()
         return [director for director in self.expectations.directors if director.name in running]
 
     def master(self) -> Host | None:
-        """Return the director that is master of all tested instances; without VRRP, the first director."""
+        """Return the node that is master of all tested instances; without VRRP, the first director."""
         tested = {instance.name for instance in self.expectations.instances()}
         if not tested:
             return self.expectations.directors[0]
@@ -119,7 +119,7 @@ class Context:
         """Return the master; raise ``StepFailed`` if there is none."""
         master = self.master()
         if master is None:
-            raise StepFailed("no director is master")
+            raise StepFailed("no node is master")
         return master
 
     def service_snapshot(self, service: VirtualServer, snapshot: Snapshot) -> ServiceSnapshot:

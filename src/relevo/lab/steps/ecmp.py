@@ -26,9 +26,9 @@ SYNC_S = 1.5
 """Time for a new connection to reach the other directors. Connection sync takes at most a second."""
 BEFORE_S = 0.3
 AFTER_S = 0.7
-"""Seconds of probing before and after a director leaves, so that responses enclose the interruption."""
+"""Seconds of probing before and after a node leaves, so that responses enclose the interruption."""
 REQUESTS = 60
-"""Number of requests from new clients after a director returns. None may fail."""
+"""Number of requests from new clients after a node returns. None may fail."""
 OPEN_CONNECTIONS = 60
 """Number of connections that are kept open. The router distributes them across the directors."""
 
@@ -40,7 +40,7 @@ class EcmpSteps(Steps):
         """Return the step that waits until all directors announce their routes; no step without a router."""
         if self.cluster.topology.router is None:
             return []
-        return [Step("check that the router has an ECMP route via every director", self.check_routes)]
+        return [Step("check that the router has an ECMP route via every node", self.check_routes)]
 
     def steps(self) -> list[Step]:
         """Return the steps that remove directors. They require a router, a second director and a testable service."""
@@ -48,14 +48,14 @@ class EcmpSteps(Steps):
         if self.cluster.topology.router is None or len(self.expectations.directors) < 2 or service is None:
             return []
         return [
-            Step("crash a director", partial(self.crash_director, service)),
-            Step("reboot the crashed director", self.reboot_director),
-            Step("drain another director (relevo failover bgp)", partial(self.drain_director, service)),
+            Step("crash a node", partial(self.crash_director, service)),
+            Step("reboot the crashed node", self.reboot_director),
+            Step("drain another node (relevo failover bgp)", partial(self.drain_director, service)),
             Step("undo the drain (relevo failover bgp --back)", partial(self.undo_drain, service)),
         ]
 
     def check_routes(self) -> str:
-        """Wait until every director is a next hop of the router."""
+        """Wait until every node is a next hop of the router."""
         took_s = self._await_next_hops(self.expectations.directors, FIRST_SESSION_S + SLACK_S)
         return f"next hops {', '.join(director.name for director in self.expectations.directors)} after {took_s:.1f} s"
 
@@ -113,7 +113,7 @@ class EcmpSteps(Steps):
         return f"route restored after {took_s:.1f} s"
 
     def _next_hops(self) -> list[Host]:
-        """Return the directors that are a next hop for every announced prefix."""
+        """Return the nodes that are a next hop for every announced prefix."""
         routes = [self.cluster.next_hops(prefix) for prefix in self.cluster.topology.announced()]
         return [director for director in self.expectations.directors if all(director in hops for hops in routes)]
 

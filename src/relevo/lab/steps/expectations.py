@@ -42,7 +42,7 @@ class Expectations:
         return [instance for instance in (director or self.directors[0]).model.vrrp_instances if instance.name not in untested]
 
     def untested_instances(self) -> list[VrrpInstance]:
-        """Return the instances in which another director outranks the preferred master, as in an active-active pair."""
+        """Return the instances in which another node outranks the preferred master, as in an active-active pair."""
         own = {instance.name: instance.priority for instance in self.preferred_master.model.vrrp_instances}
         declared = (instance for director in self.directors for instance in director.model.vrrp_instances)
         return [instance for instance in declared if instance.name in own and instance.priority > own[instance.name]]
@@ -62,7 +62,7 @@ class Expectations:
         return [service for service in self.tested_services() if all(server.checks for server in service.real_servers)]
 
     def unsupported_services(self) -> list[VirtualServer]:
-        """Return the services that the lab does not support. They stay configured on the directors, but no step tests them."""
+        """Return the services that the lab does not support. They stay configured on the nodes, but no step tests them."""
         return [service for service in self.services if self.unsupported_reason(service)]
 
     def unsupported_reason(self, service: VirtualServer) -> str:
@@ -149,7 +149,7 @@ class Expectations:
         return max(instance.advert_interval_s for instance in self.instances()) + SLACK_S
 
     def preemption_bound_s(self) -> float:
-        """Longest time that a director may take to replace a master of lower priority."""
+        """Longest time that a node may take to replace a master of lower priority."""
         delays_s = (instance.preempt_delay_s for director in self.directors for instance in director.model.vrrp_instances)
         return max(delays_s) + self.takeover_bound_s()
 
@@ -179,7 +179,7 @@ def _highest_priority(director: Host) -> int:
 
 # -- the emails that each director must have sent; steps add to them, and verify_mail_and_logs checks them -------------
 
-UNPREDICTABLE: Final = ("Problem ", "Director ", "BGP route ")
+UNPREDICTABLE: Final = ("Problem ", "Peer ", "BGP route ")
 """Subject prefixes of emails that depend on timing. For example, a peer that restarts quickly is never reported as down."""
 
 
@@ -211,7 +211,7 @@ class ExpectedMail:
         self.group(director, [*self._instance_subjects(director, state), *together_with])
 
     def start(self, director: Host, *, as_master: bool) -> None:
-        """Expect the emails of a director that starts: it becomes backup, possibly master, and its services come up."""
+        """Expect the emails of a node that starts: it becomes backup, possibly master, and its services come up."""
         services = [
             f"Virtualserver {self._expectations.name_in_logs(service)} - UP"
             for service in self._expectations.services

@@ -49,9 +49,9 @@ class FailoverSteps(Steps):
         failback = "failback by preemption" if self._preempts() else "nopreempt: manual failback"
         steps = [
             Step("crash the master", self.crash_master),
-            Step(f"reboot the crashed director ({failback})", partial(self.restart_preferred_master, after_crash=True)),
+            Step(f"reboot the crashed node ({failback})", partial(self.restart_preferred_master, after_crash=True)),
             Step("stop the master gracefully", self.stop_master),
-            Step(f"start the stopped director ({failback})", self.restart_preferred_master),
+            Step(f"start the stopped node ({failback})", self.restart_preferred_master),
             Step("run a planned failover (relevo failover)", self.planned_failover),
             Step(f"undo the planned failover ({failback})", self.undo_planned_failover),
         ]
@@ -100,7 +100,7 @@ class FailoverSteps(Steps):
         return measured
 
     def fail_script(self, script: VrrpScript) -> str:
-        """Make a tracked script fail on the master; another director must take over."""
+        """Make a tracked script fail on the master; another node must take over."""
         master = self.context.require_master()
         fail = partial(self.cluster.set_script, master, script.name, passes=False)
         detection_s = script.interval_s * (script.fall + 1) + script.timeout_s
@@ -162,7 +162,7 @@ class FailoverSteps(Steps):
         if self._preempts():
             return
         self.context.wait(f"{preferred.name} is backup", partial(self._is_backup, preferred), detection_s + SLACK_S)
-        time.sleep(self.expectations.takeover_bound_s() - SLACK_S)  # a director that preempts would be master by then
+        time.sleep(self.expectations.takeover_bound_s() - SLACK_S)  # a node that preempts would be master by then
         if not self._is_backup(preferred):
             raise StepFailed(f"{preferred.name} did not stay backup although nopreempt is set")
         self._failover(interim_master)
@@ -203,7 +203,7 @@ class FailoverSteps(Steps):
         trigger()
         if master is not self.expectations.preferred_master:  # a failback; the wait for connection sync causes no outage
             bound_s += self.expectations.sync_wait_s()
-        self.context.wait("another director is master", lambda: self.context.master() not in (None, master), bound_s)
+        self.context.wait("another node is master", lambda: self.context.master() not in (None, master), bound_s)
         time.sleep(AFTER_S)
 
     def _probed_endpoint(self) -> Endpoint | None:

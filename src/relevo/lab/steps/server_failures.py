@@ -1,6 +1,6 @@
 """Drill steps for real server failures: first the server with the highest weight, then all servers of a service.
 
-Each step kills or starts server processes, waits until every director has detected that, and then sends client requests.
+Each step kills or starts server processes, waits until every node has detected that, and then sends client requests.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from relevo.model import Endpoint
 
 class StartSteps(Steps):
     def steps(self) -> list[Step]:
-        steps = [Step("start the servers and the directors", self.start_cluster)]
+        steps = [Step("start the servers and the nodes", self.start_cluster)]
         if self.expectations.instances():
             steps.append(Step("check that only the master has the VIP", self.check_vips))
         if self.expectations.services:
@@ -22,15 +22,15 @@ class StartSteps(Steps):
         """Start all hosts; wait until one director is master of all instances and every health check has run."""
         directors, preferred = self.expectations.directors, self.expectations.preferred_master
         self.cluster.start_servers()
-        # Start the preferred master first. Otherwise another director would become master briefly and send an email.
+        # Start the preferred master first. Otherwise another node would become master briefly and send an email.
         for director in sorted(directors, key=lambda director: director is not preferred):
             self.cluster.start_director(director)
-        took_s = self.context.wait("a director is master", self.context.master, self.expectations.takeover_bound_s())
+        took_s = self.context.wait("a node is master", self.context.master, self.expectations.takeover_bound_s())
         for director in directors:
             self.expected_mail.start(director, as_master=director is preferred)
         self.context.await_first_checks()
 
-        measured = f"{len(self.cluster.topology.servers)} servers, {len(directors)} directors"
+        measured = f"{len(self.cluster.topology.servers)} servers, {len(directors)} nodes"
         if plane := self.cluster.snapshot(self.context.require_master()).balancer.plane:
             measured += f", data plane {plane}"
         if self.expectations.instances():
@@ -41,14 +41,14 @@ class StartSteps(Steps):
         """List the instances and services that the drill does not test, with the reasons."""
         names_by_reason: dict[str, list[str]] = {}
         if untested := dict.fromkeys(instance.name for instance in self.expectations.untested_instances()):
-            names_by_reason["another director is preferred"] = list(untested)
+            names_by_reason["another node is preferred"] = list(untested)
         for service in self.expectations.unsupported_services():
             names_by_reason.setdefault(self.expectations.unsupported_reason(service), []).append(service.name)
         checked = self.expectations.checked_services()
         if unchecked := [service.name for service in self.expectations.tested_services() if service not in checked]:
             names_by_reason["a real server has no health check"] = [f"server failure in {name}" for name in unchecked]
         if self.cluster.topology.router is not None and self.expectations.probed_service() is None:
-            names_by_reason["there is no testable TCP service"] = ["director failure"]
+            names_by_reason["there is no testable TCP service"] = ["node failure"]
         return [f"not tested because {reason}: {' '.join(names)}" for reason, names in names_by_reason.items()]
 
     def check_vips(self) -> str:

@@ -59,7 +59,7 @@ class MailAndLogSteps(Steps):
         return [str(make_header(decode_header(mail["Subject"] or ""))) for mail in mails]
 
     def check_logs(self) -> str:
-        """Check that the directors logged the transitions with keepalived's messages."""
+        """Check that the nodes logged the transitions with keepalived's messages."""
         master_patterns = [rf"\({re.escape(instance.name)}\) Entering MASTER STATE" for instance in self.expectations.instances()]
         common_patterns = []
         for service in self.expectations.checked_services():

@@ -33,7 +33,7 @@ class FloodProtectionEvent(enum.StrEnum):
     DOWN = "DOWN"
     LIMITS = "LIMITS"
     """New connections from sources above their limits are rejected."""
-    LIMITS_ENDED = "LIMITS NOBODY"
+    LIMITS_ENDED = "LIMITS ENDED"
 
 
 Activity = tuple[str, FloodProtectionEvent]
@@ -51,7 +51,7 @@ MESSAGES: Final = {
 }
 
 
-class FloodProtectionChanged(msgspec.Struct, frozen=True, tag="ShieldChanged"):
+class FloodProtectionChanged(msgspec.Struct, frozen=True, tag=True):
     """A protective measure of a virtual server has started or ended."""
 
     service: str

@@ -22,55 +22,55 @@ from relevo.node.vrrp.inputs import Observation
 from relevo.wire.cluster.hello import Hello
 
 
-class UseConfiguration(msgspec.Struct, frozen=True, tag="UseConfiguration"):
+class UseConfiguration(msgspec.Struct, frozen=True, tag=True):
     """Apply this configuration: a new one, or the current one with different discovered servers."""
 
     configuration: Configuration
 
 
-class MasterInstances(msgspec.Struct, frozen=True, tag="Masters"):
+class MasterInstances(msgspec.Struct, frozen=True, tag=True):
     """The VRRP instances that are master on this node now."""
 
     instances: frozenset[str]
 
 
-class UseOverrides(msgspec.Struct, frozen=True, tag="Orders"):
+class UseOverrides(msgspec.Struct, frozen=True, tag=True):
     """The complete set of current server overrides."""
 
-    overrides: tuple[ServerOverride, ...] = msgspec.field(default=(), name="orders")
+    overrides: tuple[ServerOverride, ...] = ()
 
 
-class RunChangedChecks(msgspec.Struct, frozen=True, tag="RunChangedChecks"):
+class RunChangedChecks(msgspec.Struct, frozen=True, tag=True):
     """A verified reload waits for results: checks without one skip their warm-up, and the rates begin a new period."""
 
 
-class ServersReady(msgspec.Struct, frozen=True, tag="ServersReady"):
+class ServersReady(msgspec.Struct, frozen=True, tag=True):
     """An operator has run ``relevo server … ready`` for these servers, whether or not they had an override."""
 
     servers: tuple[ServerOverride, ...]
 
 
-class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
+class RestoredState(msgspec.Struct, frozen=True, tag=True):
     """The state of a previous balancer's checks and pools: its ``Services.results``, and the services that had quorum."""
 
     results: tuple[tuple[CheckKey, Result], ...]
     with_quorum: frozenset[str]
     retries: tuple[tuple[CheckKey, int], ...] = ()
     """The checks that are still up, with their consecutive failures, and those still down, with their consecutive passes."""
-    may_fail_open: tuple[CheckKey, ...] = msgspec.field(default=(), name="may_be_kept")
+    may_fail_open: tuple[CheckKey, ...] = ()
     """The failing checks whose servers ``max_unavailable`` may have kept in service, the likeliest first."""
     writers: dict[str, Endpoint | None] = {}
     """The writers of the ``single_writer`` services."""
 
 
-class ProbeFinished(msgspec.Struct, frozen=True, tag="ProbeFinished"):
+class ProbeFinished(msgspec.Struct, frozen=True, tag=True):
     """The result of a probe that ``StartProbe`` requested."""
 
     key: CheckKey
     result: Result
 
 
-class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
+class TableReconciled(msgspec.Struct, frozen=True, tag=True):
     """The data plane has applied ``operations``, except the ``refused`` ones (with reasons); ``observed`` is its table now.
 
     ``problem`` is the reason why connection sync fails. The table is not ``current`` if a reload happened in the meantime: the
@@ -85,7 +85,7 @@ class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
     pending: frozenset[ServiceKey] = frozenset()
 
 
-class CountersRead(msgspec.Struct, frozen=True, tag="CountersRead"):
+class CountersRead(msgspec.Struct, frozen=True, tag=True):
     """The data plane's table before a reconciliation changes it. The next two fields are from its ``Capabilities``."""
 
     observed: tuple[ServiceState, ...]
@@ -97,7 +97,7 @@ class CountersRead(msgspec.Struct, frozen=True, tag="CountersRead"):
     """The packets that this host has dropped, for example in its firewall."""
 
 
-class Diagnosed(msgspec.Struct, frozen=True, tag="Diagnosed"):
+class Diagnosed(msgspec.Struct, frozen=True, tag=True):
     """The result of ``StartDiagnosis``."""
 
     paths: tuple[PathResult, ...] = ()
@@ -106,25 +106,25 @@ class Diagnosed(msgspec.Struct, frozen=True, tag="Diagnosed"):
     """The sampled services of which an established connection has delivered data to its client."""
 
 
-class TakeoverScriptsRun(msgspec.Struct, frozen=True, tag="TakeoverScriptsRun"):
+class TakeoverScriptsRun(msgspec.Struct, frozen=True, tag=True):
     """The notify scripts of the takeover of these VIPs have not ended. It is repeated every few seconds until they have."""
 
     vips: frozenset[str]
 
 
-class HandshakesFailing(msgspec.Struct, frozen=True, tag="HandshakesFailing"):
+class HandshakesFailing(msgspec.Struct, frozen=True, tag=True):
     """These servers refuse the TCP handshakes of clients, do not respond to them, or have a closed UDP port."""
 
     servers: tuple[ServerKey, ...]
 
 
-class PlaneFailed(msgspec.Struct, frozen=True, tag="PlaneFailed"):
+class PlaneFailed(msgspec.Struct, frozen=True, tag=True):
     """The data plane does not respond."""
 
     reason: str
 
 
-class DrainRoutes(msgspec.Struct, frozen=True, tag="Leave"):
+class DrainRoutes(msgspec.Struct, frozen=True, tag=True):
     """Withdraw this node's routes gracefully; the balancer responds with ``Drained``. ``back`` cancels the drain.
 
     ``gone``: a previous balancer process has already drained the node.
@@ -134,13 +134,13 @@ class DrainRoutes(msgspec.Struct, frozen=True, tag="Leave"):
     gone: bool = False
 
 
-class RoutesInstalled(msgspec.Struct, frozen=True, tag="RoutesPresent"):
+class RoutesInstalled(msgspec.Struct, frozen=True, tag=True):
     """This node's routes that are installed in the BGP speaker."""
 
     routes: frozenset[BgpRoute]
 
 
-class PeerDigests(msgspec.Struct, frozen=True, tag="PeerDigests"):
+class PeerDigests(msgspec.Struct, frozen=True, tag=True):
     """The digests of the configuration and of the table of each peer that has a vote in ``config_consistency``."""
 
     services: tuple[str, ...] = ()
@@ -152,7 +152,7 @@ class PeerDigests(msgspec.Struct, frozen=True, tag="PeerDigests"):
         return cls(tuple(hello.services for hello in voters), tuple(hello.table for hello in voters))
 
 
-class PeerWriters(msgspec.Struct, frozen=True, tag="PeerWriters"):
+class PeerWriters(msgspec.Struct, frozen=True, tag=True):
     """The claims in the valid hellos of all peers."""
 
     claims: tuple[WriterClaim, ...] = ()
@@ -190,7 +190,7 @@ class BalancerState(msgspec.Struct, frozen=True, kw_only=True):
     masters: frozenset[str] = frozenset()
     local: frozenset[str] | None = None
     """The VIPs on this node; ``None`` without VRRP."""
-    overrides: tuple[ServerOverride, ...] = msgspec.field(default=(), name="orders")
+    overrides: tuple[ServerOverride, ...] = ()
     observed: tuple[Observation, ...] = ()
     """The tracker values that checks use."""
     drained: bool = False

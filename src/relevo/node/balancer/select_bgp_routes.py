@@ -69,12 +69,12 @@ class WithholdDecision(msgspec.Struct, frozen=True):
     text: str
 
 
-class RouteChanged(msgspec.Struct, frozen=True, tag="RouteChanged"):
+class RouteChanged(msgspec.Struct, frozen=True, tag=True):
     """Announce ``route`` for ``prefix``, or withdraw it with ``None``. ``reason`` is empty if a reload has removed the prefix."""
 
     prefix: str
     route: BgpRoute | None
-    reason: str = msgspec.field(default="", name="why")
+    reason: str = ""
     text: str = ""
 
 
@@ -135,7 +135,7 @@ class RouteState(msgspec.Struct, frozen=True):
     """The last decision for a prefix: the announced ``route``, or the ``reason`` why there is none."""
 
     route: BgpRoute | None = None
-    reason: WithholdReason | None = msgspec.field(default=WithholdReason.STARTING, name="why")
+    reason: WithholdReason | None = WithholdReason.STARTING
     withdrawn_at: tuple[float, ...] = ()
     """Times at which failures withdrew the route, oldest first."""
 

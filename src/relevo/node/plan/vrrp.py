@@ -68,9 +68,9 @@ def _vrrp_step(before: EngineBefore, effect: Effect, added: set[str], network: N
         case CloseSocket(router=name):
             return Step(StepAction.CLOSE_SOCKET, name)
         case AddLink(link=link):
-            return Step(StepAction.ADD_LINK, link.name, f"{link.kind} on {link.base}")
+            return Step(StepAction.MAKE_INTERFACE, link.name, f"{link.kind} on {link.base}")
         case RemoveLink(name=name):
-            return Step(StepAction.REMOVE_LINK, name)
+            return Step(StepAction.REMOVE_INTERFACE, name)
         case AddAddress(address=address):
             return Step(StepAction.ADD_ADDRESS, _address_text(address, (network, before.network)))
         case RemoveAddress(address=address):

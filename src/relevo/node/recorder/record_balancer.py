@@ -70,7 +70,7 @@ class CheckSnapshot(msgspec.Struct, frozen=True):
         """A result that agrees with the state. The last one does not during retries and ``rise``, or after a reload."""
         last = self.last or Result()
         if self.state is CheckState.DOWN:
-            return Result(Failure.LOCAL, run_id=last.run_id) if last.passed else last
+            return Result(Failure.LOCAL_ERROR, run_id=last.run_id) if last.passed else last
         return last if last.passed else Result(run_id=last.run_id)
 
     @property
@@ -79,7 +79,7 @@ class CheckSnapshot(msgspec.Struct, frozen=True):
         return self.failures if self.state is CheckState.RETRYING else self.passes
 
 
-class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart"):
+class BalancerStart(BalancerState, frozen=True, kw_only=True, tag=True):
     """The snapshot at the start of a segment.
 
     That of a running balancer (``resumed``) has a compact form of ``restored``: the ``checks`` that are not simply up, and the
@@ -99,7 +99,7 @@ class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart
     # Part of the format, but set only by releases whose balancer sent the hellos:
     name: str = ""
     started_at: float = 0.0
-    unreachable: tuple[str, ...] = msgspec.field(default=(), name="silent")
+    unreachable: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, balancer: Balancer) -> BalancerStart:
@@ -166,7 +166,7 @@ def _is_simply_up(runner: CheckRunner) -> bool:
     return runner.machine.state is CheckState.UP and (last is None or last.weight is None)
 
 
-class ServerEnded(msgspec.Struct, frozen=True, tag="ServerEnded"):
+class ServerEnded(msgspec.Struct, frozen=True, tag=True):
     """The connections of a server are reset."""
 
     key: ServiceKey
@@ -177,14 +177,14 @@ class ServerEnded(msgspec.Struct, frozen=True, tag="ServerEnded"):
 Decision = ServerChanged | QuorumChanged | FailoverChanged | WriterChanged | RouteChanged | Operation | ServerEnded
 
 
-class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
+class TableRead(msgspec.Struct, frozen=True, tag=True):
     """A reconciliation has read the data plane's table. Applying ``deviation`` to the desired table gives the observed one."""
 
     deviation: tuple[Operation, ...]
     shared: bool
 
 
-class ServersRemoved(msgspec.Struct, frozen=True, tag="ServersRemoved"):
+class ServersRemoved(msgspec.Struct, frozen=True, tag=True):
     """A round has found these removed servers no longer retained, and ends them.
 
     A replay cannot find them itself: a retention ends with a repeated probe result, and recording those would fill the memory

@@ -35,7 +35,7 @@ class BfdSnapshot(msgspec.Struct, frozen=True):
     up: bool
 
 
-class VrrpStart(ResumeState, frozen=True, kw_only=True, tag="DirectorStart"):
+class VrrpStart(ResumeState, frozen=True, kw_only=True, tag=True):
     """The snapshot at the start of a segment: the arguments of a ``VrrpEngine``.
 
     For a running engine (``resumed``) they are those with which a worker would replace it after a crash. BFD also needs its
@@ -49,7 +49,7 @@ class VrrpStart(ResumeState, frozen=True, kw_only=True, tag="DirectorStart"):
     sessions: tuple[BfdSnapshot, ...] = ()
     fails: bool = False
     directors: tuple[PeerLiveness, ...] = ()
-    unreachable: tuple[see.HellosMissed, ...] = msgspec.field(default=(), name="silent")
+    unreachable: tuple[see.HellosMissed, ...] = ()
 
 
 class VrrpRecorder(Recorder):

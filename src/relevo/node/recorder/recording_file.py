@@ -1,8 +1,8 @@
 """Writes and reads the file of ``relevo record``: one JSON value per line, so that users can review it before sharing it.
 
-    {"note":"recording","format":1,"release":"0.2.0","node":"lb1","since":"2026-10-04T21:07:12Z","until":"2026-10-05T07:00:00Z"}
-    {"note":"segment","process":"director","number":1}
-    {"note":"input","number":1,"kind":"DirectorStart","fields":{"configuration":{…},"world":{…}}}
+    {"note":"recording","format":2,"release":"0.5.0","node":"lb1","since":"2026-10-04T21:07:12Z","until":"2026-10-05T07:00:00Z"}
+    {"note":"segment","process":"vrrp","number":1}
+    {"note":"input","number":1,"kind":"VrrpStart","fields":{"configuration":{…},"world":{…}}}
     {"note":"called","at":120.5,"inputs":[1]}
     …
     {"note":"end","notes":5121,"sha256":"…"}
@@ -21,6 +21,8 @@ from typing import Any, Final, get_args
 import msgspec
 
 from relevo.errors import RecordingError
+from relevo.migrations.names_of_0_4 import TAGS, WORKERS
+from relevo.migrations.rename import with_current_names
 from relevo.model.routes import Route, Rule
 from relevo.node.balancer.inputs import Input as BalancerInput
 from relevo.node.recorder import record_balancer, record_vrrp, ring_buffer
@@ -32,8 +34,8 @@ from relevo.node.vrrp.hello_exchange import HealthSummary, StepDownReasons
 from relevo.node.vrrp.inputs import Configure, PacketReceived, RouteFailed
 from relevo.node.vrrp.inputs import Input as VrrpInput
 
-FORMAT: Final = 1
-"""The version of the file format. A new field of an input needs a default, so that older recordings remain readable."""
+FORMAT: Final = 2
+"""Format 1 has the names of 0.4.0. A new field of an input needs a default, so that older recordings remain readable."""
 MAX_SIZE: Final = 64 << 20
 """Maximum file size in bytes. A recorder's memory has room for a fifth of that."""
 
@@ -51,7 +53,7 @@ INPUTS: Final = {
         StepDownReasons,
     )
 }
-"""The input types by their tag, which is ``Input.kind``. Tags and field names are the recording format and must not change."""
+"""The input types by their tag, which is ``Input.kind``. Tags and field names are the recording format."""
 
 
 class InvalidRecord(ValueError):
@@ -82,7 +84,7 @@ class Segment(msgspec.Struct, frozen=True):
     calls: Sequence[Call]
 
 
-def calls(records: Iterable[Record]) -> list[Call]:
+def calls(records: Iterable[Record], file_format: int = FORMAT) -> list[Call]:
     """Return the calls of a segment. Raise ``InvalidRecord`` if its records are inconsistent."""
     values: dict[int, Any] = {}
     decoded: list[Call] = []
@@ -92,11 +94,11 @@ def calls(records: Iterable[Record]) -> list[Call]:
                 case Value(number=number, value=value):
                     values[number] = value
                 case Input(number=number):
-                    values[number] = _decode_input(record, values)
+                    values[number] = _decode_input(record, values, file_format)
                 case Called(at=at, inputs=numbers):
                     decoded.append(Call(at=at, inputs=tuple(values[number] for number in numbers)))
                 case Decided() if decoded:
-                    _add_outcome(decoded[-1], record)
+                    _add_outcome(decoded[-1], record, file_format)
                 case Gap(since=since) if decoded and decoded[-1].gap is not None and decoded[-1].at == since:
                     decoded[-1].gap = record  # the closing record, which has the number of inputs
                 case Gap(since=since):
@@ -106,8 +108,8 @@ def calls(records: Iterable[Record]) -> list[Call]:
     return decoded
 
 
-def _add_outcome(call: Call, outcome: Decided) -> None:
-    decisions = msgspec.convert(outcome.decisions, tuple[Decision, ...])
+def _add_outcome(call: Call, outcome: Decided, file_format: int) -> None:
+    decisions = _convert(outcome.decisions, tuple[Decision, ...], file_format)
     call.clock = call.clock or outcome.clock
     if call.gap is None:
         call.decisions += decisions
@@ -116,13 +118,20 @@ def _add_outcome(call: Call, outcome: Decided) -> None:
         call.during_gap.append(Call(at=call.at, clock=outcome.clock, decisions=decisions))
 
 
-def _decode_input(record: Input, values: Mapping[int, Any]) -> Any:
+def _decode_input(record: Input, values: Mapping[int, Any], file_format: int) -> Any:
+    kind = INPUTS[TAGS.get(record.kind, record.kind)]
     fields = record.fields | {name: values[number] for name, number in record.shared.items()}
-    if INPUTS[record.kind] is RouteFailed:  # msgspec cannot decode a union of two structs without tags
+    if kind is RouteFailed:  # msgspec cannot decode a union of two structs without tags
         entry = fields["entry"]
         fields["entry"] = msgspec.convert(entry, Route if "next_hops" in entry else Rule)
         return RouteFailed(**fields)
-    return msgspec.convert(fields, INPUTS[record.kind], str_keys=True)
+    return _convert(fields, kind, file_format)
+
+
+def _convert(value: Any, value_type: Any, file_format: int) -> Any:
+    if file_format < FORMAT:
+        value = with_current_names(value, value_type)
+    return msgspec.convert(value, value_type, str_keys=True)
 
 
 class Recording(Record, frozen=True, tag="recording"):
@@ -205,21 +214,21 @@ def header(content: bytes) -> Recording:
     head = _decode_record(content.partition(b"\n")[0])
     if not isinstance(head, Recording):
         raise RecordingError("the file is not a Relevo recording", hint="create a recording with relevo record")
-    if head.format != FORMAT:
+    if not 1 <= head.format <= FORMAT:
         raise RecordingError("unsupported recording format", hint=f"replay it with Relevo {head.release}")
     return head
 
 
 def read(content: bytes) -> list[Segment]:
     """Return the calls of a recording. Raise ``RecordingError`` if the file is invalid or damaged."""
-    header(content)  # first, because another format may have a different last line
+    head = header(content)  # first, because another format may have a different last line
     *lines, last = content.splitlines(keepends=True)
     end = _decode_record(last)
     if not isinstance(end, End):
         raise RecordingError("the file is truncated", hint="copy the file again")
     if (end.notes, end.sha256) != (len(lines), hashlib.sha256(b"".join(lines)).hexdigest()):
         raise RecordingError("checksum mismatch: the file was modified", hint="use the complete, unedited original file")
-    return list(_segments(lines[1:]))
+    return list(_segments(lines[1:], head.format))
 
 
 def _decode_record(line: bytes) -> Record | None:
@@ -230,25 +239,25 @@ def _decode_record(line: bytes) -> Record | None:
     return record
 
 
-def _segments(lines: Iterable[bytes]) -> Iterator[Segment]:
+def _segments(lines: Iterable[bytes], file_format: int) -> Iterator[Segment]:
     start: SegmentStart | None = None
     records: list[Record] = []
     for number, line in enumerate(lines, 2):  # line 1 of the file is its header
         record = _decode_record(line)
         if isinstance(record, SegmentStart):
             if start is not None:
-                yield _segment(start, records)
+                yield _segment(start, records, file_format)
             start, records = record, []
         elif record is None or start is None:
             raise RecordingError(f"line {number} is not a valid record", hint="use the unedited original file")
         else:
             records.append(record)
     if start is not None:
-        yield _segment(start, records)
+        yield _segment(start, records, file_format)
 
 
-def _segment(start: SegmentStart, records: Iterable[Record]) -> Segment:
+def _segment(start: SegmentStart, records: Iterable[Record], file_format: int) -> Segment:
     try:
-        return Segment(start.process, start.number, calls(records))
+        return Segment(WORKERS.get(start.process, start.process), start.number, calls(records, file_format))
     except InvalidRecord as error:
         raise RecordingError(f"cannot decode segment {start.number} of process '{start.process}': {error}") from error

@@ -102,7 +102,7 @@ def _replay(process: str, calls: Sequence[Call], outcome: ReplayResult, ignore_w
     for call, following in zip_longest(calls, calls[1:]):
         clock, decisions = player.clock(call), player.run(call)
         recorded = [ReplayEvent(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
-        if process == "balancer":  # older releases reported peers here; these events are shown, but not compared
+        if process == "balancer":  # old recordings have peers here; these events are shown, but not compared
             outcome.events += [event for event in recorded if isinstance(event.what, PeerChanged)]
             recorded = [event for event in recorded if not isinstance(event.what, PeerChanged)]
         if decisions is None:  # no node, or it has not caught up

@@ -45,7 +45,7 @@ class AddressFailures:
     @property
     def fault(self) -> Fault | None:
         """The fault, while another node may be master."""
-        return Fault(FaultKind.ADDRESS, self._reason) if self.rejected and not self._tolerated else None
+        return Fault(FaultKind.VIRTUAL_ADDRESS, self._reason) if self.rejected and not self._tolerated else None
 
     def priority(self, wanted: int) -> int:
         """Return the priority to advertise."""

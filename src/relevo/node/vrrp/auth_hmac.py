@@ -63,7 +63,7 @@ class HmacAuthenticator:
         last = self._last.get(source, -1)
         # A last number beyond the window can no longer be replayed: the sender's clock was ahead and has been corrected.
         if signature.sequence <= last and not (window and last / UNITS_PER_S - now > window):
-            return AdvertDropReason.SEQUENCE
+            return AdvertDropReason.SEQUENCE_NUMBER
         if source not in self._last and len(self._last) >= MAX_SENDERS:
             del self._last[next(iter(self._last))]
         self._last[source] = signature.sequence

@@ -90,9 +90,7 @@ class BfdSessions:
         self._sockets.add(self._endpoints, observed.reason, now)
         sessions = owners(SubjectKind.BFD, *(machine.session.name for machine in self.machines.values()))
         return [
-            RaiseProblem(
-                Kind.KERNEL_REJECTED, "the socket of BFD", observed.reason, expires_after_s=FAILURE_LIFETIME_S, owners=sessions
-            )
+            RaiseProblem(Kind.KERNEL_REJECTED, "BFD socket", observed.reason, expires_after_s=FAILURE_LIFETIME_S, owners=sessions)
         ]
 
     def _receive_packet(self, received: BfdReceived, now: float) -> list[Effect]:
@@ -108,7 +106,7 @@ class BfdSessions:
 
     def _find_session(self, discriminator: int, received: BfdReceived) -> BfdMachine | BfdDropReason:
         """Return the session for a packet (RFC 5880 §6.8.6): by its discriminator, or by its sender for the first packets."""
-        refusal = BfdDropReason.UNKNOWN
+        refusal = BfdDropReason.UNKNOWN_SESSION
         for machine in self.machines.values():
             session = machine.session
             if session.neighbour != received.source or session.multihop is not received.multihop:

@@ -126,7 +126,7 @@ class AdvertCodec:
         if refusal is None and signing is not None:
             refusal = self.signatures.verify(trailer, payload, envelope.source, signing)
         if refusal is None and number <= self._sequence:
-            refusal = AdvertDropReason.SEQUENCE
+            refusal = AdvertDropReason.SEQUENCE_NUMBER
         if refusal is not None:
             return refusal
         if instance.has_ah:
@@ -192,7 +192,7 @@ def check_advert(
         return AdvertDropReason.VERSION
     # A raw socket receives every VRRP packet, so a unicast instance also gets multicast adverts with the same VRID.
     if wire.is_multicast(envelope.destination) == bool(instance.unicast_peers):
-        return AdvertDropReason.MODE
+        return AdvertDropReason.MULTICAST_OR_UNICAST
     if instance.unicast_peers and not is_peer and (_accepts_only_peers(instance) or is_foreign):
         return AdvertDropReason.NOT_A_PEER
     for peer in instance.peer_limits:

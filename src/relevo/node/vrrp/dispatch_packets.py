@@ -81,7 +81,7 @@ class PacketReceiver:
         routers, router_id = self._context.routers, wire.virtual_router_id(packet.payload)
         # Every socket of an interface receives the adverts of all virtual routers: count only ids that no local router uses.
         if router_id is not None and router_id not in self._routers.by_vrid:
-            self.unknown[AdvertDropReason.UNKNOWN_ROUTER] += 1
+            self.unknown[AdvertDropReason.UNKNOWN_VIRTUAL_ROUTER] += 1
             return [*self._report_unknown(router_id, packet), *self.floods.count_packet(packet, routers, now, useful=False)]
         # A packet that is too short to have an id is rejected by all routers of its socket.
         names = packet.routers if router_id is None else self._routers.by_vrid[router_id]

@@ -203,7 +203,7 @@ class Confirm(msgspec.Struct, frozen=True):
     """A barrier: the driver responds with ``Confirmed`` after the results of all earlier effects."""
 
 
-class InstanceChanged(msgspec.Struct, frozen=True, tag="InstanceChanged"):
+class InstanceChanged(msgspec.Struct, frozen=True, tag=True):
     """A virtual router changed state; ``state`` is MASTER, BACKUP, FAULT, STOP, or DELETED by a reload."""
 
     name: str
@@ -274,7 +274,7 @@ class HostProbed(msgspec.Struct, frozen=True):
     replies: bool
 
 
-class PeerChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
+class PeerChanged(msgspec.Struct, frozen=True, tag=True):
     """A peer went down or came up. ``name`` is empty if the peer has never sent it."""
 
     address: str
@@ -294,14 +294,14 @@ class SendBfd(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-class SessionChanged(msgspec.Struct, frozen=True, tag="SessionChanged"):
+class SessionChanged(msgspec.Struct, frozen=True, tag=True):
     """A BFD session came up or went down."""
 
     name: str
     up: bool
 
 
-class GroupChanged(msgspec.Struct, frozen=True, tag="GroupChanged"):
+class GroupChanged(msgspec.Struct, frozen=True, tag=True):
     """A sync group changed state; ``state`` is MASTER, BACKUP, FAULT or STOP."""
 
     name: str
@@ -315,7 +315,7 @@ class GroupHandover(msgspec.Struct, frozen=True, tag=True):
     target: str
 
 
-class LocalAddresses(msgspec.Struct, frozen=True, tag="LocalAddresses"):
+class LocalAddresses(msgspec.Struct, frozen=True, tag=True):
     """The VIPs on this node changed to ``addresses``.
 
     ``placed`` are the keys (index, address, prefix length) of those that it has set on interfaces.

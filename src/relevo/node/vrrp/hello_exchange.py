@@ -19,7 +19,6 @@ from msgspec.structs import asdict, replace
 from relevo.fsm.vrrp import State
 from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
-from relevo.model.stored_names import STEP_DOWN_REASONS_TAG
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.node.vrrp.shared_context import VrrpContext
@@ -37,17 +36,17 @@ from relevo.wire.cluster.hello import (
 HELLO_INTERVAL_S: Final = 1.0
 
 
-class HealthSummary(msgspec.Struct, frozen=True, tag="Standing"):
+class HealthSummary(msgspec.Struct, frozen=True, tag=True):
     """The level of this node's worst problem, the number of problems, and the worst one as text and as a structured value."""
 
     level: str = ""
     problems: int = 0
     worst: str = ""
-    structured_reason: Reason | None = msgspec.field(default=None, name="why")
+    why: Reason | None = None
     readiness: Readiness | None = None
 
 
-class StepDownReasons(msgspec.Struct, frozen=True, tag=STEP_DOWN_REASONS_TAG):
+class StepDownReasons(msgspec.Struct, frozen=True, tag=True):
     """Why this node has stepped down, so that the new master can name the cause in its alert."""
 
     left: tuple[tuple[bytes, Reason, float], ...] = ()

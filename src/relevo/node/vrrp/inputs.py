@@ -19,7 +19,6 @@ from relevo.model import Configuration, TrackerKind
 from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
-from relevo.model.stored_names import STALLED_TAG
 from relevo.wire.cluster.hello import Hello
 from relevo.wire.vrrp import Envelope
 
@@ -109,14 +108,14 @@ def is_loopback_address(address: str) -> bool:
 # -- commands, and updates from the other processes --------------------------------------------------------------------
 
 
-class Configure(msgspec.Struct, frozen=True, tag="Configure"):
+class Configure(msgspec.Struct, frozen=True, tag=True):
     """Apply this configuration, at startup or after a reload. ``world`` contains the interfaces that it names."""
 
     configuration: Configuration
     world: NetworkState
 
 
-class FailoverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
+class FailoverRequested(msgspec.Struct, frozen=True, tag=True):
     """``relevo failover``: move ``instance`` to another node; with ``back``, allow preemption by priority again."""
 
     instance: str
@@ -127,19 +126,19 @@ class FailoverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
     """With ``back``: the operator accepts this node's primary, although it may have outdated data."""
 
 
-class AnnouncementRequested(msgspec.Struct, frozen=True, tag="AnnouncementRequested"):
+class AnnouncementRequested(msgspec.Struct, frozen=True, tag=True):
     """The D-Bus method SendGarp: announce each VIP of ``instance`` once, if it is master."""
 
     instance: str
 
 
-class StopRequested(msgspec.Struct, frozen=True, tag="StopRequested"):
+class StopRequested(msgspec.Struct, frozen=True, tag=True):
     """Stop gracefully; a second request stops immediately. With ``keep_vips``, the masters do not remove their addresses."""
 
     keep_vips: bool = False
 
 
-class Observation(msgspec.Struct, frozen=True, tag="Observation"):
+class Observation(msgspec.Struct, frozen=True, tag=True):
     """The current value of a tracker, such as a script, file or process. Repeating a value has no effect."""
 
     kind: TrackerKind
@@ -160,26 +159,26 @@ class Observation(msgspec.Struct, frozen=True, tag="Observation"):
     """Whether it is down because the service works, but has another role."""
 
 
-class TrackersStalled(msgspec.Struct, frozen=True, tag="TrackersStalled"):
+class TrackersStalled(msgspec.Struct, frozen=True, tag=True):
     """The supervisor, which runs the scripts, has not responded for ``RESULT_EXPIRES_S``; or it responds again."""
 
     is_stalled: bool
 
 
-class PlaneReady(msgspec.Struct, frozen=True, tag="PlaneReady"):
+class PlaneReady(msgspec.Struct, frozen=True, tag=True):
     """Whether the data plane has received its first complete table, and so can serve the VIPs."""
 
     ready: bool = True
 
 
-class PlaneFailing(msgspec.Struct, frozen=True, tag="PlaneFailing"):
+class PlaneFailing(msgspec.Struct, frozen=True, tag=True):
     """The ``instances`` whose virtual servers the data plane fails to serve. ``has_failed`` is set if a rebuild did not help."""
 
     instances: frozenset[str] = frozenset()
     has_failed: bool = False
 
 
-class Standby(msgspec.Struct, frozen=True, tag="Standby"):
+class Standby(msgspec.Struct, frozen=True, tag=True):
     """The instances that leave their VIPs to a working master, but take over if there is none."""
 
     in_maintenance: frozenset[str] = frozenset()
@@ -200,13 +199,13 @@ class Standby(msgspec.Struct, frozen=True, tag="Standby"):
     """With ``reset_connections``: a client has connected to this master since its takeover."""
 
 
-class Synced(msgspec.Struct, frozen=True, tag="Synced"):
+class Synced(msgspec.Struct, frozen=True, tag=True):
     """Whether connection sync has delivered every connection of the masters on other nodes."""
 
     synced: bool
 
 
-class Stalled(msgspec.Struct, frozen=True, tag=STALLED_TAG):
+class Stalled(msgspec.Struct, frozen=True, tag=True):
     """The driver woke up much later than scheduled: it may have missed packets in the last ``seconds``."""
 
     seconds: float
@@ -215,13 +214,13 @@ class Stalled(msgspec.Struct, frozen=True, tag=STALLED_TAG):
 # -- network events ----------------------------------------------------------------------------------------------------
 
 
-class NetworkObserved(msgspec.Struct, frozen=True, tag="NetworkObserved"):
+class NetworkObserved(msgspec.Struct, frozen=True, tag=True):
     """Interfaces or addresses have changed; ``world`` is the new state."""
 
     world: NetworkState
 
 
-class PacketReceived(msgspec.Struct, frozen=True, tag="PacketReceived"):
+class PacketReceived(msgspec.Struct, frozen=True, tag=True):
     """A VRRP packet has arrived."""
 
     routers: frozenset[str]
@@ -231,7 +230,7 @@ class PacketReceived(msgspec.Struct, frozen=True, tag="PacketReceived"):
     """The fields of its IP header; ``None`` if the header is malformed."""
 
 
-class AddressClaimed(msgspec.Struct, frozen=True, tag="AddressClaimed"):
+class AddressClaimed(msgspec.Struct, frozen=True, tag=True):
     """Another host, with this ``hardware_address``, has used ``address`` on ``interface``."""
 
     address: str
@@ -249,27 +248,27 @@ class AddressClaimed(msgspec.Struct, frozen=True, tag="AddressClaimed"):
         return not (self.announced or self.asks)
 
 
-class PeersConfigured(msgspec.Struct, frozen=True, tag="OthersKnown"):
+class PeersConfigured(msgspec.Struct, frozen=True, tag=True):
     """The hello socket is open, and hellos are expected from these peers."""
 
     addresses: tuple[str, ...]
 
 
-class HelloReceived(msgspec.Struct, frozen=True, tag="HelloHeard"):
+class HelloReceived(msgspec.Struct, frozen=True, tag=True):
     """A peer's new hello, or the reason why it was rejected."""
 
     address: str
     said: Hello | str
 
 
-class HellosMissed(msgspec.Struct, frozen=True, tag="HellosMissed"):
+class HellosMissed(msgspec.Struct, frozen=True, tag=True):
     """A peer's hellos have timed out. ``name`` is empty if it has never sent one."""
 
     address: str
     name: str
 
 
-class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
+class BfdReceived(msgspec.Struct, frozen=True, tag=True):
     """A BFD packet has arrived from ``source``, with this ``ttl`` in its IP header."""
 
     source: str
@@ -281,13 +280,13 @@ class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
 # -- results of the engine's effects -----------------------------------------------------------------------------------
 
 
-class SocketOpened(msgspec.Struct, frozen=True, tag="PortOpened"):
+class SocketOpened(msgspec.Struct, frozen=True, tag=True):
     """The socket that ``OpenSocket`` requested is open."""
 
     router: str
 
 
-class SocketFailed(msgspec.Struct, frozen=True, tag="PortFailed"):
+class SocketFailed(msgspec.Struct, frozen=True, tag=True):
     """The socket that ``OpenSocket`` requested cannot be opened."""
 
     router: str
@@ -295,7 +294,7 @@ class SocketFailed(msgspec.Struct, frozen=True, tag="PortFailed"):
     hint: str = ""
 
 
-class SendFailed(msgspec.Struct, frozen=True, tag="SendFailed"):
+class SendFailed(msgspec.Struct, frozen=True, tag=True):
     """An advert could not be sent to ``destination``."""
 
     router: str
@@ -303,11 +302,11 @@ class SendFailed(msgspec.Struct, frozen=True, tag="SendFailed"):
     reason: str
 
 
-class Confirmed(msgspec.Struct, frozen=True, tag="Confirmed"):
+class Confirmed(msgspec.Struct, frozen=True, tag=True):
     """The reply to ``Confirm``: all earlier effects have been executed, and their failures have been reported."""
 
 
-class NeighboursListed(msgspec.Struct, frozen=True, tag="NeighboursListed"):
+class NeighboursListed(msgspec.Struct, frozen=True, tag=True):
     """The reply to ``ListNeighbours``: the default gateway if it is on ``interface``, and some hosts there."""
 
     interface: str
@@ -315,14 +314,14 @@ class NeighboursListed(msgspec.Struct, frozen=True, tag="NeighboursListed"):
     hosts: tuple[str, ...]
 
 
-class Fenced(msgspec.Struct, frozen=True, tag="Fenced"):
+class Fenced(msgspec.Struct, frozen=True, tag=True):
     """The reply to ``Fence``; ``failure`` is empty if the script has succeeded."""
 
     address: str
     failure: str = ""
 
 
-class AnnouncementFailed(msgspec.Struct, frozen=True, tag="AnnouncementFailed"):
+class AnnouncementFailed(msgspec.Struct, frozen=True, tag=True):
     """The gratuitous ARP or neighbour advertisement for an address could not be sent."""
 
     address: str
@@ -330,13 +329,13 @@ class AnnouncementFailed(msgspec.Struct, frozen=True, tag="AnnouncementFailed"):
     reason: str
 
 
-class PeersUnreachable(msgspec.Struct, frozen=True, tag="PeersMissed"):
+class PeersUnreachable(msgspec.Struct, frozen=True, tag=True):
     """Adverts did not reach some unicast peers. ``reasons`` has the cause for each peer's address."""
 
     reasons: dict[str, Reason]
 
 
-class AddressOperationFailed(msgspec.Struct, frozen=True, tag="OperationFailed"):
+class AddressOperationFailed(msgspec.Struct, frozen=True, tag=True):
     """The kernel refused to add or remove an address."""
 
     address: InterfaceAddress
@@ -344,7 +343,7 @@ class AddressOperationFailed(msgspec.Struct, frozen=True, tag="OperationFailed")
     reason: str
 
 
-class LinkFailed(msgspec.Struct, frozen=True, tag="LinkFailed"):
+class LinkFailed(msgspec.Struct, frozen=True, tag=True):
     """The kernel refused to create, change or remove the interface ``name``, or, with ``raising``, to set it up."""
 
     name: str
@@ -352,7 +351,7 @@ class LinkFailed(msgspec.Struct, frozen=True, tag="LinkFailed"):
     raising: bool = False
 
 
-class RouteFailed(msgspec.Struct, frozen=True, tag="RouteFailed"):
+class RouteFailed(msgspec.Struct, frozen=True, tag=True):
     """The kernel refused to add or remove a route or rule."""
 
     entry: Route | Rule
@@ -360,7 +359,7 @@ class RouteFailed(msgspec.Struct, frozen=True, tag="RouteFailed"):
     reason: str
 
 
-class BfdFailed(msgspec.Struct, frozen=True, tag="BfdFailed"):
+class BfdFailed(msgspec.Struct, frozen=True, tag=True):
     """Packets of BFD sessions cannot be sent or received."""
 
     reason: str

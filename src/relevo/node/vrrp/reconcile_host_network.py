@@ -262,7 +262,7 @@ class NetworkReconciler:
     def _without_removed(self, holders: list[VrrpInstance]) -> list[VrrpInstance]:
         """Return the instances without the ``no_track`` addresses that another program has removed since they became master."""
         context, before, self._removed = self._context, self._removed, set()
-        if not (before or context.addresses.lost) or context.configuration.directors.yields_without_proof:  # VIPs then expire
+        if not (before or context.addresses.lost) or context.configuration.directors.yields_without_quorum:  # VIPs then expire
             return holders
         lost, present = context.addresses.lost, {observed.set.key for observed in context.network.addresses}
 
@@ -295,7 +295,7 @@ class NetworkReconciler:
         routers = self._announcements.announce_added(address, active, now)
         if address.key not in self._context.addresses.lost:
             return []
-        may_expire = self._context.configuration.directors.yields_without_proof
+        may_expire = self._context.configuration.directors.yields_without_quorum
         cause = "expired or was removed by another program" if may_expire else "was removed by another program"
         text = f"Address {address.address} {cause}; adding it again"
         return [Incident(f"({router.instance.name}) {text}", kind=IncidentKind.RESTORED) for router in routers]

@@ -153,10 +153,10 @@ class VirtualLinks:
             if base is None:
                 continue  # the missing base is reported as a fault of its own
             if link.name in self.failures.reasons:
-                faults.append(Fault(FaultKind.LINK, self.failures.reasons[link.name]))
+                faults.append(Fault(FaultKind.VIRTUAL_LINK, self.failures.reasons[link.name]))
             elif present is not None and not is_same(link, present, base) and present.kind not in _KINDS:
                 text = f"interface {link.name} already exists and is not a {link.kind} created by Relevo"
-                faults.append(Fault(FaultKind.LINK, text))
+                faults.append(Fault(FaultKind.VIRTUAL_LINK, text))
             elif present is not None and present.index in self._shut_down and instance.track_primary:
                 faults.append(Fault(FaultKind.INTERFACE_DOWN, link.name))
         return faults

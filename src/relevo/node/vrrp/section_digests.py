@@ -9,12 +9,12 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from relevo.model import Configuration
-from relevo.model.compared_settings import Section, compared_blocks, encoded
+from relevo.model.compared_settings import ComparedBlock, Section, compared_blocks, encoded
 
 TAG_BYTES: Final = 4
 
@@ -49,8 +49,16 @@ def configuration_digests(configuration: Configuration, *, with_secrets: bool) -
     """Return a digest for every section. Those of the keys, overrides and lists, which are not in the model, are empty."""
     rows: dict[Section, list[bytes]] = {section: [] for section in Section}
     for block in compared_blocks(configuration, with_secrets=with_secrets):
-        rows[block.section].append(encoded((block.identity, block.settings)))
+        rows[block.section].append(encoded((block.identity, _with_protocol_names(block))))
     return {section: digest_of(rows[section]) for section in Section}
+
+
+def _with_protocol_names(block: ComparedBlock) -> dict[str, Any]:
+    """The digests are part of the protocol, in which two settings have other names."""
+    settings = dict(block.settings)
+    if block.section is Section.VIRTUAL_SERVER and (protection := settings.pop("flood_protection", None)) is not None:
+        settings["shield"] = {"syn_proof" if name == "syn_challenge" else name: value for name, value in protection.items()}
+    return settings
 
 
 def digest_of(rows: Iterable[object]) -> bytes:

@@ -123,7 +123,7 @@ def declared_trackers(configuration: Configuration) -> frozenset[SourceKey]:
             *((TrackerKind.FILE, file.name) for file in declared.files),
             *((TrackerKind.PROCESS, process.name) for process in declared.processes),
             *((TrackerKind.BFD, session.name) for session in configuration.bfd_sessions),
-            *((TrackerKind.SERVICE, name) for name in tracked_services(configuration)),
+            *((TrackerKind.VIRTUAL_SERVER, name) for name in tracked_services(configuration)),
         )
     )
 
@@ -131,4 +131,4 @@ def declared_trackers(configuration: Configuration) -> frozenset[SourceKey]:
 def tracked_services(configuration: Configuration) -> frozenset[str]:
     """Return the names of the virtual servers that an instance tracks."""
     tracked = (source for instance in configuration.vrrp_instances for source in instance.tracked)
-    return frozenset(source.name for source in tracked if source.kind is TrackerKind.SERVICE)
+    return frozenset(source.name for source in tracked if source.kind is TrackerKind.VIRTUAL_SERVER)

@@ -40,9 +40,9 @@ def instance(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]
         "{state} for {time}: {reason}.",
         state=router.state,
         time=format_duration(now - router.since_at),
-        reason=router.structured_reason or router.reason,
+        reason=router.why or router.reason,
     )
-    if router.took_over_at is not None and router.took_over != router.structured_reason:
+    if router.took_over_at is not None and router.took_over != router.why:
         yield Sentence(
             "It last took over {time} ago: {reason}.", time=format_duration(now - router.took_over_at), reason=router.took_over
         )
@@ -93,7 +93,7 @@ def _next_transition(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[S
             if router.is_standby:
                 yield Sentence("This is normal for a node without the role. It takes the VIPs when it gets the role.")
             else:
-                faults = router.structured_reason or router.reason
+                faults = router.why or router.reason
                 yield Sentence("It rejoins the election when the fault clears: {faults}.", faults=faults)
             if router.master_address:
                 master, priority = router.master_address, router.master_priority

@@ -105,11 +105,11 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
             "{kind} {target} was {result}. Its previous status still applies.",
             kind=check.kind,
             target=check.target,
-            result=check.structured_reason,
+            result=check.why,
         )
     if check.last_at is None:
         return Sentence("{kind} has not run yet.", kind=check.kind)
-    result = check.structured_reason or check.last_result
+    result = check.why or check.last_result
     values = {"kind": check.kind, "target": check.target, "result": result, "time": format_duration(now - check.last_at)}
     is_rising = isinstance(result, Reason) and result.kind == ReasonKind.CHECK_RISING
     if is_rising or (check.up and not check.failures):  # ``up`` lags behind the last probe during ``rise`` and retries
@@ -145,7 +145,7 @@ def idle_reason(real: ServerSnapshot, now: float) -> Reason | str:
     failed = min((check for check in real.checks if not check.up), key=lambda check: check.other_role, default=None)
     if failed is None:
         return describe_override(real, now) or "weight 0"
-    return Reason(ReasonKind.OF, (failed.kind, failed.structured_reason or failed.last_result or "-"))
+    return Reason(ReasonKind.OF, (failed.kind, failed.why or failed.last_result or "-"))
 
 
 def describe_override(real: ServerSnapshot, now: float) -> Reason | str:

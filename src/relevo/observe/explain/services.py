@@ -135,7 +135,7 @@ def keeps_vip_without_servers(snapshot: Snapshot, virtual: ServiceSnapshot) -> I
     for router in snapshot.vrrp.instances:
         if router.state != "MASTER" or virtual.address not in vips_of((router,)):
             continue
-        is_tracked = any(tracker.kind == TrackerKind.SERVICE for tracker in router.trackers)
+        is_tracked = any(tracker.kind == TrackerKind.VIRTUAL_SERVER for tracker in router.trackers)
         addresses = {real.address for real in virtual.real_servers} - {router.own_address, virtual.address}
         if not is_tracked and all(ip_address(address).is_loopback for address in addresses):
             yield Sentence(

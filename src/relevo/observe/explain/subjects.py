@@ -51,12 +51,12 @@ def _peers(snapshot: Snapshot, resolved: Resolved) -> Iterator[Explanation]:
     now = snapshot.taken_at
     for peer in resolved.unreachable_peers:
         since = Sentence("{state} for {time}.", state="UNREACHABLE", time=format_duration(now - peer.since_at))
-        yield f"director {peer.name or peer.address}", [since]
+        yield f"peer {peer.name or peer.address}", [since]
     unreachable = {peer.address for peer in snapshot.balancer.unreachable_directors}
     for node in resolved.peers:
         if node.address not in unreachable:
             state: Reason | str = node.level or "-"
             if node.worst:
-                state = Reason(ReasonKind.OF, (node.level, node.structured_reason or node.worst))
+                state = Reason(ReasonKind.OF, (node.level, node.why or node.worst))
             sentence = Sentence("Health reported {time} ago: {state}.", time=format_duration(now - node.heard_at), state=state)
-            yield f"director {node.name}", [sentence]
+            yield f"peer {node.name}", [sentence]

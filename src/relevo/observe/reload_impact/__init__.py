@@ -39,8 +39,8 @@ def merge_consequences(consequences: Iterable[Consequence], steps: Sequence[Step
     subjects: dict[tuple[Impact, Reason], dict[str, None]] = {}
     for consequence in consequences:
         # A disruptive operation cannot be attributed to one setting: a weight change may cause loss of quorum.
-        if not (operations_break and consequence.reason.kind == ReasonKind.CONNECTIONS_STAY):
-            subjects.setdefault((consequence.impact, consequence.reason), {}).update(dict.fromkeys(consequence.subjects))
+        if not (operations_break and consequence.why.kind == ReasonKind.CONNECTIONS_STAY):
+            subjects.setdefault((consequence.certainty, consequence.why), {}).update(dict.fromkeys(consequence.subjects))
     # Individually harmless settings, such as a lower quorum, may end an outage. Loss of quorum has its own disruptive step.
     gaining = dict.fromkeys(step.name for step in steps if step.do is StepAction.CHANGE_QUORUM and not step.breaks)
     if gaining and all(impact is Impact.HARMLESS for impact, _ in subjects):
@@ -50,7 +50,7 @@ def merge_consequences(consequences: Iterable[Consequence], steps: Sequence[Step
     if leaving and all(impact is Impact.HARMLESS for impact, _ in subjects):
         subjects[Impact.HAPPENS, Reason(ReasonKind.SERVER_LEAVES)] = leaving
     merged = (Consequence(impact, tuple(names), reason) for (impact, reason), names in subjects.items())
-    return sorted(merged, key=lambda consequence: list(Impact).index(consequence.impact))
+    return sorted(merged, key=lambda consequence: list(Impact).index(consequence.certainty))
 
 
 def _changes(before: Any, after: Any, subject: str, within: tuple[msgspec.Struct, ...]) -> Iterator[tuple[Rule, Change]]:

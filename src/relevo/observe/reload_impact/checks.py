@@ -94,7 +94,7 @@ def trial_impact(
 
 
 def is_other_role(result: Result | None) -> bool:
-    return result is not None and result.failure is Failure.ROLE and not result.lacks_role
+    return result is not None and result.failure is Failure.WRONG_ROLE and not result.lacks_role
 
 
 def assess_in_pool(server: RealServer, check: Check, results: Mapping[Check, Result | None]) -> tuple[Impact, Reason]:
@@ -119,7 +119,7 @@ def assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Impact
     result = results[check]
     if result is None:
         return Impact.NOT_KNOWN, Reason(ReasonKind.TRIAL_TIMED_OUT)
-    if isinstance(check, AgentCheck) and result.failure is not Failure.AGENT:  # may set the weight; no reply changes nothing
+    if isinstance(check, AgentCheck) and result.failure is not Failure.AGENT_SAYS:  # may set the weight; no reply changes nothing
         return Impact.NOT_KNOWN, Reason(ReasonKind.AGENT_ANSWERED, (result.reason or result.detail,))
     if result.reason is None:
         return Impact.HARMLESS, Reason(ReasonKind.CHECK_PASSES)

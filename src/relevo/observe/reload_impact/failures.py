@@ -102,7 +102,7 @@ class PredictedFailures:
             if result is None or reason.kind != ReasonKind.CHECK_FAILS or service.name in self._suspended:
                 continue
             self._failing.add(name)
-            if not service.single_writer and result.failure is not Failure.ROLE:  # a replica is meant to fail
+            if not service.single_writer and result.failure is not Failure.WRONG_ROLE:  # a replica is meant to fail
                 self._add_failed_trial(name, f"{check.name}: {result.reason}")
                 broken.add(service.name)
         # A large service has more checks than a plan may run, so its trials are a sample.

@@ -54,7 +54,7 @@ def _as_master(change: Change, context: ReloadContext, running: InstanceSnapshot
     if priority >= running.priority:
         return change.impact(Impact.HARMLESS, ReasonKind.STAYS_MASTER)
     # Backups send no adverts (RFC 9568 §6.4.2), so a master knows only the priority of the node that it preempted.
-    match running.structured_reason:
+    match running.why:
         case Reason(ReasonKind.MASTER_LOWER, (str(other), str(known_priority))) if priority < int(known_priority):
             return change.impact(Impact.HAPPENS, ReasonKind.FALLS_BELOW, other, known_priority, _connections(context))
     return change.impact(Impact.NOT_KNOWN, ReasonKind.MAY_FALL_BELOW, str(priority), _connections(context))
@@ -67,7 +67,7 @@ def _as_backup(change: Change, context: ReloadContext, running: InstanceSnapshot
         return change.impact(Impact.HARMLESS, ReasonKind.STAYS_BACKUP, *master)
     # A sync group moves as a whole, a tie is decided by IP address, and a planned failover blocks preemption until undone.
     grouped = any(instance.name in group.members for group in context.new.sync_groups)
-    handed_over = isinstance(running.structured_reason, Reason) and running.structured_reason.kind == ReasonKind.HANDED_OVER
+    handed_over = isinstance(running.why, Reason) and running.why.kind == ReasonKind.HANDED_OVER
     if grouped or handed_over or running.waiting or priority == running.master_priority:
         return change.impact(Impact.NOT_KNOWN, ReasonKind.MAY_RISE_ABOVE, *master, _connections(context))
     return change.impact(Impact.HAPPENS, ReasonKind.RISES_ABOVE, *master, _connections(context))

@@ -46,7 +46,7 @@ BATCH: Final = 16_384
 ALL_ADDRESSES: Final = {"IPv4": (IPV4_OFFSET, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
 """The prefix that covers each IP version, as length and address."""
 MAX_COVER_BITS: Final = 8
-"""``everybody_denied`` detects prefixes up to this length that together cover all addresses, like 0.0.0.0/1 and 128.0.0.0/1."""
+"""``all_clients_denied`` detects prefixes up to this length that together cover all addresses, like 0.0.0.0/1 and 128.0.0.0/1."""
 
 
 class PartialFile(msgspec.Struct):
@@ -65,7 +65,7 @@ class AccessLists:
         self._lock = threading.Lock()
         self._partial_files: dict[Access, PartialFile] = {}
         self._counts: Counter[int] | None = None  # the entries by ``enum access``; ``None`` until they are first counted
-        self.everybody_denied: tuple[str, ...] = ()  # the IP versions for which all clients are denied
+        self.all_clients_denied: tuple[str, ...] = ()  # the IP versions for which all clients are denied
 
     def counts(self) -> tuple[int, int]:
         """Return the numbers of denied and allowed prefixes at the last count."""
@@ -87,7 +87,7 @@ class AccessLists:
                 yield keys[index * KEY.size : (index + 1) * KEY.size], access, source, packets
 
     def _set_counts(self, counts: Counter[int]) -> None:
-        """Store new counts, disable the programs' lookup if the map is empty, and update ``everybody_denied``."""
+        """Store new counts, disable the programs' lookup if the map is empty, and update ``all_clients_denied``."""
         self._counts = counts
         self._instance.set_flag(SettingFlag.LISTINGS, on=bool(counts.total()))
         versions = [
@@ -97,7 +97,7 @@ class AccessLists:
             allowed = (key for key, access, _, _ in self._entries() if access == ALLOWED)
             excepted = {"IPv6" if ":" in text_of(key) else "IPv4" for key in allowed}
             versions = [version for version in versions if version not in excepted]
-        self.everybody_denied = tuple(versions)
+        self.all_clients_denied = tuple(versions)
 
     def _is_all_denied(self, length: int, network: int, halvings: int) -> bool:
         """Whether a prefix is denied as a whole, or both its halves are, down to ``halvings`` levels."""
@@ -204,7 +204,7 @@ class AccessLists:
         return AccessListSummary(
             denied=counts[DENIED],
             allowed=counts[ALLOWED],
-            everybody_denied=self.everybody_denied,
+            all_clients_denied=self.all_clients_denied,
             first=tuple(
                 AccessEntry(prefix=text_of(key), access=ACCESS_OF[access], packets=packets, from_file=source != COMMAND)
                 for key, access, source, packets in busiest

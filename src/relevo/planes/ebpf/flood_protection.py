@@ -55,8 +55,8 @@ class FloodProtection:
     def write(self, number: int, old_flags: int, settings: FloodProtectionSettings, *, ipv6: bool) -> ServiceFlag:
         """Write a service's flood protection settings; return the service flags that they require."""
         flags = ServiceFlag(0)
-        if settings.syn_proof is not None:
-            self._write_challenge(number, old_flags, settings.syn_proof)
+        if settings.syn_challenge is not None:
+            self._write_challenge(number, old_flags, settings.syn_challenge)
             flags |= ServiceFlag.SYN_PROOF
         if settings.src_conn_rate or settings.src_conn_cur:
             limit = self._limits[number]
@@ -77,14 +77,14 @@ class FloodProtection:
         self.rotate_keys()
 
     def read(self, number: int, flags: int, *, ipv6: bool) -> FloodProtectionSettings:
-        syn_proof = int(self._challenges[number].above) if flags & ServiceFlag.SYN_PROOF else None
+        syn_challenge = int(self._challenges[number].above) if flags & ServiceFlag.SYN_PROOF else None
         if not flags & ServiceFlag.LIMITED:
-            return FloodProtectionSettings(syn_proof=syn_proof)
+            return FloodProtectionSettings(syn_challenge=syn_challenge)
         limit = self._limits[number]
         length = _prefix_length(limit)
         prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - IPV4_OFFSET}
         return FloodProtectionSettings(
-            syn_proof=syn_proof,
+            syn_challenge=syn_challenge,
             src_conn_rate=int(limit.rate),
             src_conn_burst=int(limit.burst),
             src_conn_cur=int(limit.open),

@@ -91,7 +91,7 @@ class KernelIpvs:
     def _query(self, command: Command, body: bytes = b"") -> memoryview:
         reply = self.netlink.request(command, body)
         if reply is None:
-            raise Malformed(Fault.MISSING, "answer")
+            raise Malformed(Fault.MISSING_ATTRIBUTE, "answer")
         return reply
 
 

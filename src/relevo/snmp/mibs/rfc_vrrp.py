@@ -92,7 +92,7 @@ def _master_reason(row: InstanceRow) -> int:
 
 
 def _takeover_cause(snapshot: InstanceSnapshot) -> str:
-    reason = snapshot.structured_reason if snapshot.state == "MASTER" else snapshot.took_over
+    reason = snapshot.why if snapshot.state == "MASTER" else snapshot.took_over
     return reason.kind if isinstance(reason, Reason) else ""
 
 
@@ -108,7 +108,7 @@ def _router_counters(
         return sum(row.snapshot.refused.get(reason, 0) for row in rows(node).values())
 
     def unknown_vrids(node: NodeState) -> int:
-        return node.vrrp.latest.snapshot.unknown_adverts.get(AdvertDropReason.UNKNOWN_ROUTER, 0)
+        return node.vrrp.latest.snapshot.unknown_adverts.get(AdvertDropReason.UNKNOWN_VIRTUAL_ROUTER, 0)
 
     return (
         Column(1, f"{prefix}RouterChecksumErrors", syntax, lambda node: total(node, AdvertDropReason.CHECKSUM)),

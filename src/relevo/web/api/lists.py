@@ -197,7 +197,7 @@ def summary(cached: CachedSnapshot, query: SummaryArguments) -> Summary:
         instances=_count((router.state for router in cached.snapshot.vrrp.instances), always=("MASTER", "BACKUP", "FAULT")),
         services=_count(map(_state, balancer.services), always=ServiceStatus),
         servers=_count((server.state for server in balancer.servers), always=ServerStatus),
-        incomplete=cached.snapshot.missing_reason("director", "balancer"),
+        incomplete=cached.snapshot.missing_reason("vrrp", "balancer"),
         counters=_node_counters(balancer) if query.counters else UNSET,
     )
 

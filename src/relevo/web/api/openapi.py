@@ -27,39 +27,6 @@ from relevo.web.api.arguments import SummaryArguments
 from relevo.web.api.routes import BASE, OPERATIONS, STREAM, Operation
 
 _REF: Final = "#/components/schemas/{name}"
-_SCHEMA_NAMES: Final = {
-    "AccessChangeArguments": "Changed",
-    "AccessEntry": "Listing",
-    "AccessListArguments": "Most",
-    "AccessListSummary": "Listings",
-    "ConnectionDropArguments": "Dropped",
-    "ConnectionListArguments": "Listed",
-    "EventFilterArguments": "SomeEvents",
-    "EventPollArguments": "After",
-    "FailoverArguments": "Handed",
-    "FailoverResult": "HandedOver",
-    "FloodProtectionSettings": "Shield",
-    "FloodProtectionState": "ShieldState",
-    "HealthArguments": "Health",
-    "Impact": "Certainty",
-    "LimitedSource": "Offender",
-    "NameArguments": "Named",
-    "NoArguments": "Nothing",
-    "NodeHealth": "Verdict",
-    "OverrideArguments": "Ordered",
-    "RollbackResult": "WentBack",
-    "ServerListArguments": "SomeServers",
-    "ServerOverride": "ServerOrder",
-    "ServiceListArguments": "SomeServices",
-    "StepAction": "Do",
-    "SummaryArguments": "Counted",
-    "TerminatedConnections": "Ended",
-    "TraceArguments": "Packet",
-    "TraceDecision": "Traced",
-    "UnreachableDirectorSnapshot": "SilentDirectorSnapshot",
-    "VrrpSnapshot": "DirectorSnapshot",
-}
-"""The published schema names that differ from the class name. Generated clients depend on them."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -123,7 +90,7 @@ def document() -> dict[str, Any]:
     for row in rows:
         components[row.arguments_type.__name__].update(row.arguments_type.rule)
         paths.setdefault(BASE + row.path, {})[row.method.lower()] = _describe(row, components)
-    specification = {
+    return {
         "openapi": "3.1.0",
         "info": {"title": "Relevo", "version": __version__, "description": _API_DESCRIPTION},
         "tags": [{"name": group} for group in dict.fromkeys(row.group for row in rows)],
@@ -135,15 +102,6 @@ def document() -> dict[str, Any]:
         },
         "security": [{}, {"token": []}],
     }
-    return _with_published_names(specification)
-
-
-def _with_published_names(specification: dict[str, Any]) -> dict[str, Any]:
-    """Replace class names with ``_SCHEMA_NAMES`` in the keys, titles and references of the schemas."""
-    encoded = msgspec.json.encode(specification).decode()
-    for name, published in _SCHEMA_NAMES.items():
-        encoded = encoded.replace(f'"{name}"', f'"{published}"').replace(f'/{name}"', f'/{published}"')
-    return msgspec.json.decode(encoded, type=dict[str, Any])
 
 
 def _describe_type(schema: dict[str, Any], described: Descriptions) -> None:

@@ -225,7 +225,7 @@ def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
     lines[Impact.NOT_KNOWN] += plan.problems
     for consequence in plan.consequences:
         subjects = format_subjects(consequence, partial(translate, language=language))
-        lines[consequence.impact].append(f"{subjects}: {translate_message(consequence.reason, language)}")
+        lines[consequence.certainty].append(f"{subjects}: {translate_message(consequence.why, language)}")
     impact = [(HEADINGS[kind], lines[kind], "" if kind is Impact.HARMLESS else "notable") for kind in Impact]
     operations = list(map(format_step, plan.steps))
     return {"plan": plan, "impact": impact, "operations": operations, "max_lines": MAX_LINES, "more": MORE}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from datetime import timedelta, timezone
 
-from relevo.observe.event_history import EVENT_LABELS, Event
+from relevo.observe.event_history import Event
 from relevo.observe.parse_time import period
 from relevo.observe.snapshot_filter import event_filter
 from relevo.web.daemon_client import MAX_CACHED_EVENTS
@@ -37,6 +37,5 @@ def matching_events(text: str, context: Context) -> list[Event]:
     return [
         event
         for event in reversed(context.events)
-        if is_named(event)
-        or lower in f"{event.name} {event.server} {event.state} {EVENT_LABELS.get(event.state, '')} {event.reason}".lower()
+        if is_named(event) or lower in f"{event.name} {event.server} {event.state} {event.reason}".lower()
     ]

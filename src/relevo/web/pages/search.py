@@ -17,7 +17,7 @@ async def search(context: Context) -> Page:
     text, snapshot = context.view.parameter("find"), context.snapshot
     found = resolve(snapshot, text, substrings=True)
     if not found:
-        snapshot.require("director", "balancer")
+        snapshot.require("vrrp", "balancer")
     named = {id(server) for _, server in found.servers[:MAX_RESULTS]}
     parents = {id(service): service for service, _ in found.servers[:MAX_RESULTS]}
     events = matching_events(text, context)

@@ -64,7 +64,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The worst problem as text."""
     masters: tuple[str, ...] = ()
     """The names of up to ``MAX_MASTERS`` instances that are master on this node."""
-    structured_reason: Reason | None = None
+    why: Reason | None = None
     """The worst problem as a structured value, if the message has room for it."""
     departures: tuple[StepDownReport, ...] = ()
     """The most recent first, as many as fit in the message."""

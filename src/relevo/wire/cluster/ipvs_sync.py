@@ -90,13 +90,13 @@ class SyncDropReason(enum.StrEnum):
     """The size in the header differs from the size of the datagram."""
     SYNC_ID = "sync_id"
     TYPE = "type"
-    VERSION = "entry_version"
+    ENTRY_VERSION = "entry_version"
     ENTRY_LENGTH = "entry_length"
     OPTION = "option"
     STATE = "state"
     PROTOCOL = "protocol"
     FLAGS = "flags"
-    SECONDS = "time_out"
+    TIME_OUT = "time_out"
 
 
 class Fullnat(NamedTuple):
@@ -255,7 +255,7 @@ def _decode_1(message: bytes, count: int) -> DecodedMessage:
         end = start + (version_and_length & _LENGTH_MASK)
         fault = None
         if version_and_length >> _VERSION_SHIFT:
-            fault = SyncDropReason.VERSION
+            fault = SyncDropReason.ENTRY_VERSION
         elif end < options:
             fault = SyncDropReason.ENTRY_LENGTH
         elif end > len(message):
@@ -313,7 +313,7 @@ def check(entry: Entry) -> SyncDropReason | None:
         return SyncDropReason.PROTOCOL
     if entry.state >= states:
         return SyncDropReason.STATE
-    return SyncDropReason.SECONDS if entry.seconds > MAX_SECONDS else None
+    return SyncDropReason.TIME_OUT if entry.seconds > MAX_SECONDS else None
 
 
 def _read_options(data: bytes) -> dict[int, bytes] | None:

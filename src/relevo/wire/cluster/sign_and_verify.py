@@ -28,9 +28,9 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
     """Return the signed datagram for a hello; ``sender`` and ``receiver`` are IP addresses."""
     body = _encode(hello)
     # Reasons have no size limit of their own. Drop that of the worst problem first, because ``worst`` has it as text.
-    while len(body) > MAX_HELLO - TAG_SIZE and (hello.structured_reason or hello.departures or hello.ending):
-        if hello.structured_reason:
-            hello = replace(hello, structured_reason=None)
+    while len(body) > MAX_HELLO - TAG_SIZE and (hello.why or hello.departures or hello.ending):
+        if hello.why:
+            hello = replace(hello, why=None)
         else:
             hello = replace(hello, departures=hello.departures[:-1], ending=hello.ending if hello.departures else None)
         body = _encode(hello)

@@ -49,10 +49,10 @@ class MessageDropReason(enum.StrEnum):
 
     UNAUTHENTICATED = "unauthenticated"
     """No authentication tag: the datagram comes from a kernel, or from a node without the key."""
-    TAG = "bad_tag"
+    BAD_TAG = "bad_tag"
     """The tag does not verify: the sender has a different key, or forged the message."""
-    KIND = "message_kind"
-    BODY = "message_body"
+    MESSAGE_KIND = "message_kind"
+    MESSAGE_BODY = "message_body"
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -124,14 +124,14 @@ def verify(data: bytes, key: bytes) -> Message | MessageDropReason:
         return MessageDropReason.UNAUTHENTICATED
     text, tag = data[:-TAG_BYTES], data[-TAG_BYTES:]
     if not hmac.compare_digest(tag, _tag(text, key)):
-        return MessageDropReason.TAG
+        return MessageDropReason.BAD_TAG
     # From here on, the sender is a node with the key. It may still run a later release.
     _, number, sync_id, _, session, sequence = _HEAD.unpack_from(text)
     kind = _OF_KIND.get(number)
     if kind is None:
-        return MessageDropReason.KIND
+        return MessageDropReason.MESSAGE_KIND
     body = _decode_body(kind, text[_HEAD.size :])
-    return MessageDropReason.BODY if body is None else Message(session, sync_id, sequence, body)
+    return MessageDropReason.MESSAGE_BODY if body is None else Message(session, sync_id, sequence, body)
 
 
 def _tag(data: bytes, key: bytes) -> bytes:

@@ -65,9 +65,9 @@ class Fault(enum.StrEnum):
     """A header, or the length in it, goes beyond the end."""
     LENGTH = "length"
     """A length is shorter than its own header."""
-    SIZE = "attribute_size"
+    ATTRIBUTE_SIZE = "attribute_size"
     """The size of an attribute does not match its type."""
-    MISSING = "missing_attribute"
+    MISSING_ATTRIBUTE = "missing_attribute"
     VALUE = "value"
     """An attribute has a valid size and an impossible value."""
 
@@ -142,9 +142,9 @@ def family_of(message: Message) -> int:
     """Decode the reply to ``get_family``."""
     number = attributes(generic(message)[1]).get(_CTRL_ATTR_FAMILY_ID)
     if number is None:
-        raise Malformed(Fault.MISSING, "family id")
+        raise Malformed(Fault.MISSING_ATTRIBUTE, "family id")
     if len(number) != 2:
-        raise Malformed(Fault.SIZE, "family id")
+        raise Malformed(Fault.ATTRIBUTE_SIZE, "family id")
     return int.from_bytes(number, "little")
 
 
@@ -199,7 +199,7 @@ def read_u32(value: memoryview | None, description: str = "number", default: int
     if value is None:
         return default
     if len(value) != _U32.size:
-        raise Malformed(Fault.SIZE, description)
+        raise Malformed(Fault.ATTRIBUTE_SIZE, description)
     return int(_U32.unpack(value)[0])
 
 

@@ -362,14 +362,14 @@ def _group(body: memoryview, kind: int) -> dict[int, memoryview]:
 
 def _required(attrs: Mapping[int, memoryview], kind: int) -> memoryview:
     if kind not in attrs:
-        raise Malformed(Fault.MISSING, f"attribute {kind}")
+        raise Malformed(Fault.MISSING_ATTRIBUTE, f"attribute {kind}")
     return attrs[kind]
 
 
 def _number(attrs: Mapping[int, memoryview], kind: int, layout: struct.Struct) -> int:
     value = _required(attrs, kind)
     if len(value) != layout.size:
-        raise Malformed(Fault.SIZE, f"attribute {kind}")
+        raise Malformed(Fault.ATTRIBUTE_SIZE, f"attribute {kind}")
     return int(layout.unpack(value)[0])
 
 
@@ -389,7 +389,7 @@ def _read_address(value: memoryview, family: int) -> str:
     """Decode an address; a dump has 16 bytes for either family."""
     size = 4 if family == AF_INET else 16
     if len(value) not in (size, 16):
-        raise Malformed(Fault.SIZE, "address")
+        raise Malformed(Fault.ATTRIBUTE_SIZE, "address")
     return str((IPv4Address if family == AF_INET else IPv6Address)(bytes(value[:size])))
 
 
@@ -406,5 +406,5 @@ def _counter(attrs: Mapping[int, memoryview], kind: int) -> int:
     """Return a counter of either width. The byte counters have 64 bits even in the 32-bit statistics."""
     value = attrs.get(kind, b"")
     if len(value) not in (0, 4, 8):
-        raise Malformed(Fault.SIZE, f"counter {kind}")
+        raise Malformed(Fault.ATTRIBUTE_SIZE, f"counter {kind}")
     return int.from_bytes(value, "little")

@@ -235,7 +235,7 @@ def _decode_address(payload: memoryview) -> Address | None:
     attrs = attributes(payload[_ADDRESS.size :])
     local = attrs.get(_IFA_LOCAL, attrs.get(_IFA_ADDRESS))  # IPv6 sends IFA_LOCAL only if there is a peer
     if local is None:
-        raise Malformed(Fault.MISSING, "address")
+        raise Malformed(Fault.MISSING_ATTRIBUTE, "address")
     if length > (32 if family == INET else 128):
         raise Malformed(Fault.VALUE, "prefix length")
     other = attrs.get(_IFA_ADDRESS, local)
@@ -255,7 +255,7 @@ def _decode_address(payload: memoryview) -> Address | None:
 
 def _address_text(family: int, packed: memoryview) -> str:
     if len(packed) != (4 if family == INET else 16):
-        raise Malformed(Fault.SIZE, "address")
+        raise Malformed(Fault.ATTRIBUTE_SIZE, "address")
     return str(ip_address(bytes(packed)))
 
 
@@ -339,7 +339,7 @@ def decode_links(replies: list[Message]) -> Iterator[Link]:
         _, hardware_type, index, flags, _ = unpack(_LINK, reply.payload, "link")
         attrs = attributes(reply.payload[_LINK.size :])
         if _IFLA_IFNAME not in attrs:
-            raise Malformed(Fault.MISSING, "link name")
+            raise Malformed(Fault.MISSING_ATTRIBUTE, "link name")
         info = attributes(attrs.get(_IFLA_LINKINFO, memoryview(b"")))
         kind = read_text(info.get(_IFLA_INFO_KIND))
         xdp = attributes(attrs.get(_IFLA_XDP, memoryview(b"")))
@@ -412,8 +412,8 @@ def _setting(reply: Message, family: int, settings: int, number: int) -> int:
     for kind in (_IFLA_AF_SPEC, family, settings):
         attrs = attributes(value)
         if kind not in attrs:
-            raise Malformed(Fault.MISSING, name)
+            raise Malformed(Fault.MISSING_ATTRIBUTE, name)
         value = attrs[kind]
     if len(value) < (number + 1) * _SETTING.size:
-        raise Malformed(Fault.SIZE, name)
+        raise Malformed(Fault.ATTRIBUTE_SIZE, name)
     return int(_SETTING.unpack_from(value, number * _SETTING.size)[0])

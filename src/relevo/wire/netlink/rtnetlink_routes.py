@@ -330,14 +330,14 @@ def _address(packed: memoryview | None) -> str:
     if packed is None:
         return ""
     if len(packed) not in (4, 16):
-        raise Malformed(Fault.SIZE, "address")
+        raise Malformed(Fault.ATTRIBUTE_SIZE, "address")
     return str(ip_address(bytes(packed)))
 
 
 def read_network(packed: bytes, length: int) -> str:
     """Return a network as text; ``Malformed`` if the address or the prefix length has an impossible size."""
     if len(packed) not in (4, 16) or length > len(packed) * 8:
-        raise Malformed(Fault.SIZE, "network")
+        raise Malformed(Fault.ATTRIBUTE_SIZE, "network")
     return str(ip_network((packed, length), strict=False))
 
 
@@ -386,6 +386,6 @@ def decode_encapsulation(attrs: Mapping[int, memoryview]) -> str:
     for number, (option, size) in enumerate(TUNNEL_OPTIONS[kind].items(), 1):
         if any(value := tunnel.get(number, b"")):  # the kernel lists an option that was not set as 0
             if size == _ADDRESS and len(value) not in (4, 16):
-                raise Malformed(Fault.SIZE, "tunnel address")
+                raise Malformed(Fault.ATTRIBUTE_SIZE, "tunnel address")
             words += option, str(ip_address(value) if size == _ADDRESS else int.from_bytes(value[:size], "big"))
     return " ".join(words)

@@ -73,7 +73,7 @@ class _Field(NamedTuple):
         if self.layout is None:
             return read_text(data)
         if len(data) != self.layout.size:
-            raise Malformed(Fault.SIZE, "rule")
+            raise Malformed(Fault.ATTRIBUTE_SIZE, "rule")
         values = self.layout.unpack(data)
         return values if len(values) > 1 else values[0]
 

@@ -176,7 +176,7 @@ def test_pid_file_blocks_start_only_if_its_process_is_a_daemon(keepalived: Keepa
 )
 def test_pid_file_paths_match_keepalived(options: list[str], processes: dict[str, Any], main: str, director: str) -> None:
     files = pid_files_of(parse_arguments(options), Processes(**processes))
-    assert (str(files["main"]), str(files["director"])) == (main, director)
+    assert (str(files["main"]), str(files["vrrp"])) == (main, director)
 
 
 def test_named_instance_has_its_own_run_directory(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -338,7 +338,7 @@ def test_duplicate_director_address_is_counted_once():
 @pytest.mark.parametrize(("policy", "yields"), [("serve", False), ("yield", True)])
 def test_no_quorum_policy_selects_whether_the_node_yields(policy, yields):
     result = with_globals(f"directors 192.0.2.11 192.0.2.12 192.0.2.13\nno_quorum_policy {policy}")
-    assert result.configuration.global_defs.directors.yields_without_proof is yields
+    assert result.configuration.global_defs.directors.yields_without_quorum is yields
     assert messages(result) == []
 
 

@@ -592,13 +592,13 @@ def test_a_template_without_a_source_is_reported():
 @pytest.mark.parametrize(("argument", "threshold"), [("", 0), ("on", 0), ("off", None), ("above 500", 500)])
 def test_syn_challenge_has_a_threshold(argument, threshold):
     result = with_service(f"syn_challenge {argument}")
-    assert result.configuration.virtual_servers[0].flood_protection.syn_proof == threshold
+    assert result.configuration.virtual_servers[0].flood_protection.syn_challenge == threshold
     assert messages(result) == []
 
 
 def test_syn_challenge_is_ignored_for_udp():
     result = with_service("protocol UDP\nsyn_challenge on")
-    assert result.configuration.virtual_servers[0].flood_protection.syn_proof is None
+    assert result.configuration.virtual_servers[0].flood_protection.syn_challenge is None
     assert messages(result) == ["warning: syn_challenge applies only to TCP: ignored"]
 
 

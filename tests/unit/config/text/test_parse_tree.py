@@ -170,7 +170,7 @@ def test_included_file_replaces_the_include_line(keyword):
 
 def test_statements_of_an_included_file_are_placed_in_it():
     tree, _ = parsed("include g", files(g="\n  b"))
-    assert tree.statements[0].position() == Position("g", 2, 3, 1, (Step(StepKind.INCLUDED, "f", 1),))
+    assert tree.statements[0].position() == Position("g", 2, 3, 1, (Step(StepKind.INCLUDED_FROM, "f", 1),))
     assert tree.sources == {"f": ["include g"], "g": ["", "  b"]}
 
 

@@ -31,9 +31,9 @@ def preemption(settings, service=SERVICE):
 
 def test_backup_with_a_sync_key_waits_for_the_connections_of_a_working_master_only():
     backup = preemption("lvs_sync_key file:/etc/key")
-    assert [backup.evaluate("10.0.0.2", 90, now).waiting for now in (0, 59, 60)] == [*2 * [PreemptionWait.SYNC], None]
+    assert [backup.evaluate("10.0.0.2", 90, now).waiting for now in (0, 59, 60)] == [*2 * [PreemptionWait.CONNECTIONS], None]
     backup.reset()
-    assert [backup.evaluate("10.0.0.2", priority, 70).waiting for priority in (90, 80)] == [PreemptionWait.SYNC, None]
+    assert [backup.evaluate("10.0.0.2", priority, 70).waiting for priority in (90, 80)] == [PreemptionWait.CONNECTIONS, None]
 
 
 @pytest.mark.parametrize(

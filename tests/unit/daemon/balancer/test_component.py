@@ -117,7 +117,7 @@ def test_replacement_worker_and_its_replay_restore_the_table(tmp_path: Path) -> 
         worker._feed(UseConfiguration(start.configuration))
         for dead in rounds:
             probes = worker._recorder.expire(time.monotonic() + 60)  # they are not sent
-            worker._finish_probes([(p.key, Result(Failure.REFUSED if p.key.server in dead else None)) for p in probes])
+            worker._finish_probes([(p.key, Result(Failure.CONNECTION_REFUSED if p.key.server in dead else None)) for p in probes])
             await worker._reconcile()
         await worker._reconcile()
         cast(Any, worker._timer).cancel()

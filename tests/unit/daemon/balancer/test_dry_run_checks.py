@@ -23,4 +23,4 @@ def test_each_check_gets_a_result_and_an_unresponsive_server_times_out(monkeypat
             for kind, sock in ((TcpCheck, silent), (SmtpCheck, silent), (TcpCheck, closed))
         ]
         opened, waiting, refused = asyncio.run(reload_responses.run_checks_once(checks, CheckFiles()))
-    assert (opened.passed, waiting, refused.failure) == (True, None, Failure.REFUSED)
+    assert (opened.passed, waiting, refused.failure) == (True, None, Failure.CONNECTION_REFUSED)

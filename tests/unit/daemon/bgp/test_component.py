@@ -53,7 +53,7 @@ def test_route_removed_by_a_reload_is_withdrawn(tmp_path):
 
 def test_routes_are_withdrawn_without_a_balancer(tmp_path):
     component, worker, alerts = announcing(tmp_path)
-    component.receive(WorkerGivenUp("director"))
+    component.receive(WorkerGivenUp("vrrp"))
     assert worker.sent[-1] == AnnounceRoutes((ONE, OTHER))
     component.receive(WorkerGivenUp("balancer"))
     assert worker.sent[-1] == AnnounceRoutes(())

@@ -126,23 +126,23 @@ def test_distinct_prefixes_of_both_lists_count_towards_the_limit(
     assert [message.startswith(f"{tmp_path}/deny: ") and "more than 4 prefixes" in message for message in found] == [True] * count
 
 
-def many_servers(count: int) -> str:
+def too_many_servers(count: int) -> str:
     return "".join(f"real_server {address} 80 {{\n}}\n" for address in addresses(count).split())
 
 
 @pytest.mark.parametrize(
     ("plane", "settings", "service", "expected"),
     [
-        pytest.param("ebpf", "", many_servers(MAX_SERVERS), "", id="at the limit"),
-        pytest.param("ebpf", "", many_servers(MAX_SERVERS + 1), "at most 4096 servers per service", id="too many"),
+        pytest.param("ebpf", "", too_many_servers(MAX_SERVERS), "", id="at the limit"),
+        pytest.param("ebpf", "", too_many_servers(MAX_SERVERS + 1), "at most 4096 servers per service", id="too many"),
         ("ebpf", "", "discover file DIR/servers\nreal_server * 80 {\n}", "has 4097 servers with those of its files"),
         ("ipvs", "", "discover file DIR/servers\nreal_server * 80 {\n}", ""),
         ("ebpf", "", "lb_kind FULLNAT\nreal_server ::1 80 {\n}", "cannot reach a loopback address"),
         ("proxy", "", "lb_kind FULLNAT\nreal_server ::1 80 {\n}", ""),
-        ("proxy", "", "protocol SCTP\n" + many_servers(1), "does not support SCTP"),
-        ("proxy", "", "lb_algo lblc\n" + many_servers(1), ""),  # a note: the service works
-        ("ipvs", "lvs_sync_daemon lo peer 192.0.2.2", many_servers(1), "cannot send to a peer by unicast"),
-        ("ebpf", "lvs_sync_daemon lo peer 192.0.2.2", many_servers(1), ""),
+        ("proxy", "", "protocol SCTP\n" + too_many_servers(1), "does not support SCTP"),
+        ("proxy", "", "lb_algo lblc\n" + too_many_servers(1), ""),  # a note: the service works
+        ("ipvs", "lvs_sync_daemon lo peer 192.0.2.2", too_many_servers(1), "cannot send to a peer by unicast"),
+        ("ebpf", "lvs_sync_daemon lo peer 192.0.2.2", too_many_servers(1), ""),
     ],
 )
 def test_what_the_data_plane_would_reject_is_a_warning(

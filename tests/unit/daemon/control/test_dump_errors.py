@@ -16,9 +16,7 @@ from tests.unit.observe.snapshots import node, router
 
 
 def snapshot(*, answered):
-    return node(
-        workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=0.0, answered=answered),), **router(name="VI")
-    )
+    return node(workers=(WorkerSnapshot(role="vrrp", pid=2, restarts=0, since_at=0.0, answered=answered),), **router(name="VI"))
 
 
 @pytest.fixture

@@ -61,7 +61,7 @@ def test_daemon_that_did_not_stop_is_reported_as_crashed(tmp_path, monkeypatch, 
     run_daemon(tmp_path)
     event_files.BOOT_ID.write_text(boot)
     daemon, events = run_daemon(tmp_path)
-    assert (events[-1].state, events[-1].reason, str(daemon.news[0].crash_reason)) == ("had died", cause, cause)
+    assert (events[-1].state, events[-1].reason, str(daemon.news[0].crash_reason)) == ("had crashed", cause, cause)
 
 
 def test_truncated_line_does_not_affect_other_events(tmp_path):
@@ -83,7 +83,7 @@ def test_server_events_rotate_without_displacing_takeovers(tmp_path, monkeypatch
 
 def test_unwritable_directory_raises_a_problem(tmp_path):
     daemon, events = run_daemon(tmp_path / "gone")
-    assert [condition.kind for condition in daemon.problems.active()] == ["state_not_kept"]
+    assert [condition.kind for condition in daemon.problems.active()] == ["state_not_saved"]
     assert [event.state for event in events] == ["started"]
 
 

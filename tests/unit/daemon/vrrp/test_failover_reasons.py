@@ -81,9 +81,9 @@ def test_late_reason_amends_the_event_and_the_status(tmp_path):
         died = "its daemon crashed or was killed"
         assert [(event.state, event.reason) for event in daemon.history_store.history.latest(9)] == [
             ("MASTER", f"master {PEER} stepped down: {died}"),
-            ("EXPLAINED", died),
+            ("CAUSE FOUND", died),
         ]
-        (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(structured_reason=STEPPED_DOWN),))).instances
+        (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(why=STEPPED_DOWN),))).instances
         assert router.reason == f"master {PEER} stepped down: {died}"
 
     sent_reasons(tmp_path, scenario)
@@ -91,9 +91,7 @@ def test_late_reason_amends_the_event_and_the_status(tmp_path):
 
 def test_next_daemon_recovers_the_last_takeover_and_reports_a_crash(tmp_path):
     def scenario(reasons, _):
-        takeover = Event(
-            number=0, at=NOW - 7200, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", structured_reason=STEPPED_DOWN
-        )
+        takeover = Event(number=0, at=NOW - 7200, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", why=STEPPED_DOWN)
         reasons.recover([takeover], Reason(ReasonKind.HOST_CRASHED))
         (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(),))).instances
         assert f"It last took over 2 h 0 min ago: {STEPPED_DOWN}." in map(str, explained(router, node()))

@@ -97,7 +97,7 @@ def test_secondary_addresses_survive_removal_of_primary(
     table: tuple[AddressTable, int], monkeypatch: pytest.MonkeyPatch, promotes: str
 ) -> None:
     def unreadable(*_: object) -> int:
-        raise Malformed(Fault.MISSING, "setting")
+        raise Malformed(Fault.MISSING_ATTRIBUTE, "setting")
 
     addresses, index = table
     setting = Path("/proc/sys/net/ipv4/conf/eth0/promote_secondaries")

@@ -93,7 +93,7 @@ class Site:
             self.feed(ProbeFinished(key, result_of(key)))
         return self
 
-    def fail(self, *numbers, failure=Failure.REFUSED):
+    def fail(self, *numbers, failure=Failure.CONNECTION_REFUSED):
         """Run every check once. These servers fail, and the others pass."""
         return self.probe(lambda key: Result(failure if key.server in map(at, numbers) else None))
 

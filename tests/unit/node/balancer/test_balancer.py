@@ -344,7 +344,7 @@ def test_restarted_balancer_does_not_skip_rise():
 
 def test_restarted_balancer_restores_retries_and_kept_servers():
     keys = [CheckKey(NAME, at(number), CheckName("TCP_CHECK", 0)) for number in range(1, 6)]
-    results = dict(zip(keys, (Result(), Result(), Result(Failure.REFUSED), Result(Failure.TIMEOUT)), strict=False))
+    results = dict(zip(keys, (Result(), Result(), Result(Failure.CONNECTION_REFUSED), Result(Failure.TIMEOUT)), strict=False))
     services, declared = Services(lambda: 0.0), service(*(server(n, tcp(n, alpha=True)) for n in range(1, 6)), max_unavailable=40)
     services.receive(
         RestoredState(tuple(results.items()), frozenset(), ((keys[1], 1),), (keys[3]._replace(service="other"), keys[2])), 0.0
@@ -524,7 +524,7 @@ def test_rs_init_notifies_reports_initial_servers_once(wanted, found):
 
 
 def test_state_of_a_service_is_reported_when_it_or_its_tracking_is_new():
-    instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=1, tracked=(Tracked(TrackerKind.SERVICE, NAME),))
+    instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=1, tracked=(Tracked(TrackerKind.VIRTUAL_SERVER, NAME),))
 
     def found(*services):
         return [each for each in scenario.reload(*services, vrrp_instances=(instance,)) if isinstance(each, ServiceFound)]
@@ -592,7 +592,7 @@ def test_dynamic_check_weights_are_summed():
 def test_failed_check_drops_its_weight_without_a_log_line():
     scenario = WeightScenario(misc(1))
     scenario.finish_probe(("MISC_CHECK", 0), absolute_weight(30))
-    assert scenario.finish_probe(("MISC_CHECK", 0), Result(Failure.SCRIPT, "exited with status 1")) == [
+    assert scenario.finish_probe(("MISC_CHECK", 0), Result(Failure.SCRIPT_FAILED, "exited with status 1")) == [
         "Misc check by [/check-1] to [10.0.0.1]:tcp:80 failed (script failed: exited with status 1).",
         f"Removing service [10.0.0.1]:tcp:80 from VS {NAME}",
         f"Lost quorum 1-0=1 > 0 for VS {NAME}",
@@ -637,7 +637,7 @@ def test_file_check_value_sets_weight_or_fails(check, number, weight):
     scenario.read("f", number)
     assert scenario.weight() == weight
     runner = scenario.balancer.services.checks.runners[NAME, at(1), ("FILE_CHECK", 0)]
-    assert (runner.machine.last is not None and runner.machine.last.failure is Failure.FILE) is (weight is None)
+    assert (runner.machine.last is not None and runner.machine.last.failure is Failure.NUMBER_IN_A_FILE) is (weight is None)
     scenario.read("f", 0)
     assert scenario.weight() == (None if check.weight == 0 and check.reverse else 10)
 
@@ -651,7 +651,7 @@ def test_a_server_is_up_while_its_bfd_session_is(alpha, weight):
         assert scenario.weight() == (10 if up else None)
     runner = scenario.balancer.services.checks.runners[NAME, at(1), ("BFD_CHECK", 0)]
     scenario.balancer.receive(Observation(TrackerKind.BFD, 0, "b"), scenario.now)
-    assert runner.machine.last.failure is Failure.SESSION
+    assert runner.machine.last.failure is Failure.BFD_SESSION
 
 
 def test_file_check_value_survives_reloads():
@@ -714,7 +714,7 @@ def test_identical_checks_of_a_hundred_services_share_one_probe():
     started = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     assert [effect.key[1] for effect in started] == [at(1), at(2)]
     assert balancer.expire(1.0) == []
-    balancer.receive(ProbeFinished(started[0].key, Result(Failure.REFUSED)), 1.5)
+    balancer.receive(ProbeFinished(started[0].key, Result(Failure.CONNECTION_REFUSED)), 1.5)
     balancer.receive(ProbeFinished(started[1].key, Result()), 1.5)
     up = [{entry.endpoint for entry in desired.servers} for desired in balancer.reconciler.desired()]
     assert up == [{at(2)}] * 100
@@ -740,7 +740,7 @@ def test_follower_takes_over_when_the_leader_is_removed():
 
 
 def test_new_service_starts_with_the_result_of_an_identical_check():
-    balancer = balancer_with_result(Result(Failure.REFUSED), service_on_port(1, server(1)))
+    balancer = balancer_with_result(Result(Failure.CONNECTION_REFUSED), service_on_port(1, server(1)))
     configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=2.0)
     assert [desired.servers for desired in balancer.reconciler.desired()] == [(), ()]
 
@@ -750,7 +750,7 @@ def test_a_failure_counts_once_for_each_of_two_equal_checks():
     configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=2.0)
     for now, up in ((6.0, [1, 1]), (7.0, [0, 0])):  # one retry
         (probe,) = [effect for effect in balancer.expire(now) if isinstance(effect, StartProbe)]
-        balancer.receive(ProbeFinished(probe.key, Result(Failure.REFUSED)), now)
+        balancer.receive(ProbeFinished(probe.key, Result(Failure.CONNECTION_REFUSED)), now)
         assert [len(desired.servers) for desired in balancer.reconciler.desired()] == up
 
 
@@ -758,14 +758,16 @@ def test_new_check_keeps_server_status_and_advances_the_leader():
     balancer = configured(service_on_port(1, server(1)), service_on_port(2, server(1, http(1))))
     for effect in balancer.expire(1.0):
         failed = effect.key[0] == "[192.0.2.1]:tcp:1"
-        balancer.receive(ProbeFinished(effect.key, Result(Failure.REFUSED if failed else None)), 1.0)
+        balancer.receive(ProbeFinished(effect.key, Result(Failure.CONNECTION_REFUSED if failed else None)), 1.0)
     configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=2.0)
     assert [len(desired.servers) for desired in balancer.reconciler.desired()] == [0, 1]
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:1"]
 
 
 def test_follower_passes_its_result_to_a_new_check():
-    balancer = balancer_with_result(Result(Failure.REFUSED), service_on_port(1, server(1)), service_on_port(2, server(1)))
+    balancer = balancer_with_result(
+        Result(Failure.CONNECTION_REFUSED), service_on_port(1, server(1)), service_on_port(2, server(1))
+    )
     configure(balancer, service_on_port(2, server(1)), service_on_port(3, server(1)), now=2.0)
     assert [desired.servers for desired in balancer.reconciler.desired()] == [(), ()]
 
@@ -773,7 +775,7 @@ def test_follower_passes_its_result_to_a_new_check():
 def test_new_service_does_not_copy_the_result_of_an_edited_check():
     balancer = configured(service_on_port(1, server(1, tcp(2))), service_on_port(2, server(1)))
     for effect in [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]:
-        balancer.receive(ProbeFinished(effect.key, Result(Failure.REFUSED if "tcp:2" in effect.key[0] else None)), 1.0)
+        balancer.receive(ProbeFinished(effect.key, Result(Failure.CONNECTION_REFUSED if "tcp:2" in effect.key[0] else None)), 1.0)
     configure(balancer, *(service_on_port(port, server(1)) for port in (1, 2, 3)), now=2.0)
     assert [len(desired.servers) for desired in balancer.reconciler.desired()] == [1, 0, 0]
 
@@ -806,7 +808,7 @@ def test_result_for_another_port_is_not_shared():
     other = TcpCheck(timing=slow.timing, connect=Endpoint(at(1).address, 8080), connect_timeout_s=1.0)
     configure(balancer, service_on_port(1, server(1, other)), service_on_port(2, server(1, slow)))
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
-    balancer.receive(ProbeFinished(first.key, Result(Failure.REFUSED)), 1.0)
+    balancer.receive(ProbeFinished(first.key, Result(Failure.CONNECTION_REFUSED)), 1.0)
     configure(balancer, service_on_port(1, server(1, slow)), service_on_port(2, server(1, slow), hysteresis=1), now=1.5)
     assert [len(desired.servers) for desired in balancer.reconciler.desired()] == [0, 1]
 
@@ -831,7 +833,7 @@ def test_ha_suspend_checks_only_while_the_vip_is_local():
     assert line == Log("Activating healthcheckers for VS [192.0.2.1]:tcp:1")
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:1"]
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 3.1)
-    balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:1", at(1), ("TCP_CHECK", 0)), Result(Failure.REFUSED)), 3.2)
+    balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:1", at(1), ("TCP_CHECK", 0)), Result(Failure.CONNECTION_REFUSED)), 3.2)
     assert "[192.0.2.1]:tcp:1" not in probes(balancer, 100.0)
     keys = (*service_on_port(1).keys, OTHER)
     for services in ([service_on_port(1, server(1))], [service(server(1), group="G", members=keys, ha_suspend=True)]):
@@ -857,7 +859,7 @@ def test_suspended_check_is_not_a_leader():
     assert probes(balancer, 1.0) == ["[192.0.2.1]:tcp:2"]
 
 
-@pytest.mark.parametrize(("alpha", "result", "servers"), [(False, Result(Failure.REFUSED), 0), (True, Result(), 1)])
+@pytest.mark.parametrize(("alpha", "result", "servers"), [(False, Result(Failure.CONNECTION_REFUSED), 0), (True, Result(), 1)])
 def test_resumed_service_gets_the_status_of_an_identical_check(alpha, result, servers):
     balancer, shared = Balancer(lambda: 0.0), server(1, tcp(1, alpha=alpha))
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
@@ -925,7 +927,7 @@ def test_server_in_maintenance_is_still_checked():
     balancer = configured(service(server(1), server(2)))
     balancer.receive(UseOverrides([override(ServerMode.MAINT)]), 0.0)
     list(balancer.expire(1.0))
-    (line, *_) = balancer.receive(ProbeFinished((NAME, at(1), ("TCP_CHECK", 0)), Result(Failure.REFUSED)), 1.0)
+    (line, *_) = balancer.receive(ProbeFinished((NAME, at(1), ("TCP_CHECK", 0)), Result(Failure.CONNECTION_REFUSED)), 1.0)
     assert line.text == "TCP connection to [10.0.0.1]:tcp:80 failed (connection refused)."
     assert apply_overrides(balancer) == []
     assert weights(balancer) == {at(2): 1}
@@ -975,7 +977,7 @@ def test_check_lateness_is_the_99th_percentile():
 # -- agents -----------------------------------------------------------------------------------------------------------
 
 AGENT = ("AGENT_CHECK", 0)
-UNREACHABLE = Result(Failure.REFUSED)
+UNREACHABLE = Result(Failure.CONNECTION_REFUSED)
 
 
 def agent():
@@ -995,7 +997,7 @@ def test_agent_percentage_scales_the_configured_weight():
     assert scenario.weight() == 20
 
 
-@pytest.mark.parametrize("silence", [UNREACHABLE, Result(Failure.TIMEOUT), Result(Failure.REPLY, "hello")])
+@pytest.mark.parametrize("silence", [UNREACHABLE, Result(Failure.TIMEOUT), Result(Failure.WRONG_REPLY, "hello")])
 def test_unresponsive_agent_keeps_its_last_result(silence):
     scenario = WeightScenario(agent())
     assert scenario.finish_probe(AGENT, silence) == []
@@ -1003,7 +1005,7 @@ def test_unresponsive_agent_keeps_its_last_result(silence):
     scenario.finish_probe(AGENT, percent(50))
     scenario.finish_probe(AGENT, silence)
     assert scenario.weight() == 5
-    scenario.finish_probe(AGENT, Result(Failure.AGENT, "maint"))
+    scenario.finish_probe(AGENT, Result(Failure.AGENT_SAYS, "maint"))
     assert scenario.weight() is None
     assert scenario.finish_probe(AGENT, silence) == scenario.finish_probe(AGENT, silence) == []
     assert scenario.weight() is None
@@ -1138,7 +1140,7 @@ def test_kept_server_retains_its_agent_weight():
     scenario.balancer.receive(Observation(TrackerKind.FILE, 0, "none"), 0.0)
     scenario.balancer.pools[NAME].receive(CheckUpdate(at(2), CheckName("TCP_CHECK", 0), False, "timeout"), 1.0)
     scenario.finish_probe(AGENT, percent(0))
-    scenario.finish_probe(AGENT, Result(Failure.AGENT, "maint"))
+    scenario.finish_probe(AGENT, Result(Failure.AGENT_SAYS, "maint"))
     assert scenario.weight() == 0
 
 

@@ -24,7 +24,7 @@ FAILURES = {
     "-": Result(Failure.TIMEOUT),
     "F": Result(Failure.UNAVAILABLE, "full"),
     "D": Result(Failure.UNAVAILABLE, "donor/desynced", is_desynced=True),
-    "Q": Result(Failure.ROLE, "Galera node without quorum, expected synced", lacks_role=True),
+    "Q": Result(Failure.WRONG_ROLE, "Galera node without quorum, expected synced", lacks_role=True),
 }
 """The letters of both tables describe the states of the three hosts."""
 DATABASE_CHECK = "MYSQL_CHECK {{\nuser a\nrole {}\n}}"
@@ -65,7 +65,7 @@ class Cluster(ServiceHost):
             return Result()
         if isinstance(check, HttpCheck):
             return Result() if check.urls[0].path == f"/{ROLES[state]}" else Result(Failure.STATUS, "503")
-        return Result() if check.role == ROLES[state] else Result(Failure.ROLE, f"{ROLES[state]}, expected {check.role}")
+        return Result() if check.role == ROLES[state] else Result(Failure.WRONG_ROLE, f"{ROLES[state]}, expected {check.role}")
 
     def settle(self, states, seconds=5):
         """Return the numbers of the servers that receive connections, and the kinds of the problems."""

@@ -22,7 +22,7 @@ def probe(checks, result):
     return runner.machine.up, runner.machine.last.failure
 
 
-@pytest.mark.parametrize("between", [OLD, Result(), Result(Failure.REFUSED)])
+@pytest.mark.parametrize("between", [OLD, Result(), Result(Failure.CONNECTION_REFUSED)])
 def test_new_run_id_fails_the_check_once_without_retries(between):
     checks = configure(Checks(lambda: 0.0))
     assert [probe(checks, OLD), probe(checks, between)] == [(True, None), (True, between.failure)]
@@ -31,8 +31,8 @@ def test_new_run_id_fails_the_check_once_without_retries(between):
 
 def test_restart_as_a_replica_does_not_delay_a_later_promotion():
     checks = configure(Checks(lambda: 0.0))
-    results = (OLD, Result(Failure.ROLE, run_id="new"), NEW)
-    assert [probe(checks, result)[1] for result in results] == [None, Failure.ROLE, None]
+    results = (OLD, Result(Failure.WRONG_ROLE, run_id="new"), NEW)
+    assert [probe(checks, result)[1] for result in results] == [None, Failure.WRONG_ROLE, None]
 
 
 @pytest.mark.parametrize(("line", "failure"), [("connect_port 7000", None), ("connect_timeout 9", Failure.RESTARTED)])

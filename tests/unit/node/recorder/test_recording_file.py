@@ -22,7 +22,7 @@ def recording() -> bytes:
     node = VrrpRecorder(Configuration(), NetworkState(), memory, utc=lambda: 1_760_000_000.0)
     node.start(0.0)
     node.expire(5.0)
-    return encode_recording({"director": memory}, "1.0", "lb1", 1_760_000_005.0)
+    return encode_recording({"vrrp": memory}, "1.0", "lb1", 1_760_000_005.0)
 
 
 def with_end_record(*lines: bytes) -> bytes:
@@ -53,12 +53,12 @@ CASES: dict[str, tuple[Callable[[bytes], bytes], str, str]] = {
     "other format": (lambda c: c.replace(b'"format":1', b'"format":2'), "unsupported recording format", "1.0"),
     "unknown input type": (
         lambda _: with_end_record(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"Popen"}'),
-        "cannot decode segment 1 of process 'director'",
+        "cannot decode segment 1 of process 'vrrp'",
         "",
     ),
     "wrong field type": (
         lambda _: with_end_record(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"PlaneReady","fields":{"ready":"ls"}}'),
-        "cannot decode segment 1 of process 'director'",
+        "cannot decode segment 1 of process 'vrrp'",
         "",
     ),
     "dangling reference": (

@@ -95,7 +95,7 @@ def test_redacted_replay_accepts_and_rejects_the_same_adverts(case: str, agrees:
     host = pair(made(secret), made(secret if agrees else other), subnet)
     masters = [str(event.reason) for event in host.events if isinstance(event, InstanceChanged) and event.state == "MASTER"]
     assert masters[0].startswith("master " if agrees else "elected after ")
-    content = encode_recording({"director": host.recording}, "0.2", "lb1", 10.0)
+    content = encode_recording({"vrrp": host.recording}, "0.2", "lb1", 10.0)
     outcome = replay(read(content))
     assert outcome.difference is None
     assert [moment.what for moment in outcome.events] == [event for event in host.events if isinstance(event, InstanceChanged)]
@@ -119,6 +119,6 @@ def test_secrets_in_reloads_and_malformed_packets_are_redacted() -> None:
         host._send_input(replace(packet, payload=payload))
         host._send_input(replace(packet, payload=payload, envelope=None))
     host._send_input(Configure(configuration(100, plain(OTHER), "10.0.0."), host.network_state(host.engine.configuration)))
-    content = encode_recording({"director": host.recording}, "0.2", "lb1", 10.0)
+    content = encode_recording({"vrrp": host.recording}, "0.2", "lb1", 10.0)
     assert replay(read(content)).difference is None
     assert not [each for secret in (PASSWORD, OTHER) for each in encodings(secret.encode()) if each in content]

@@ -14,7 +14,7 @@ from tests.unit.node.vrrp.simulated_host import VIP, configuration_of, instance,
 
 FIRST, SECOND = InterfaceAddress(1, "10.0.0.8", 24), InterfaceAddress(1, "10.0.0.9", 24)
 LINKS = {"eth0": Link("eth0", 1, up=True)}
-FAULT = Fault(FaultKind.ADDRESS, "denied")
+FAULT = Fault(FaultKind.VIRTUAL_ADDRESS, "denied")
 
 
 def test_loss_of_one_vip_lowers_the_priority_and_loss_of_all_is_a_fault():

@@ -54,8 +54,8 @@ def test_invalid_header_is_reported_before_the_ttl():
         (example(2), Envelope(OWN, GROUP, 255), instance(), AdvertDropReason.OWN),
         (example(3), MULTICAST, instance(), AdvertDropReason.VERSION),
         (example(2), MULTICAST, instance(version=3), AdvertDropReason.VERSION),
-        (example(2), UNICAST, instance(), AdvertDropReason.MODE),
-        (example(2), MULTICAST, instance(unicast_peers=(PEER,)), AdvertDropReason.MODE),
+        (example(2), UNICAST, instance(), AdvertDropReason.MULTICAST_OR_UNICAST),
+        (example(2), MULTICAST, instance(unicast_peers=(PEER,)), AdvertDropReason.MULTICAST_OR_UNICAST),
         (example(2), UNICAST, instance(unicast_peers=("10.0.0.1",), check_unicast_src=True), AdvertDropReason.NOT_A_PEER),
         (example(2), Envelope(PEER, OWN, 254), instance(unicast_peers=(PEER,), peer_limits=(PeerLimits(PEER, 254),)), None),
         (

@@ -190,7 +190,7 @@ def start_with_weighted_tracker(host, kind=TrackerKind.SCRIPT):
     host.start(replace(configuration_of(tracking), trackers=Trackers(scripts=(CHK,))))
 
 
-@pytest.mark.parametrize("kind", [TrackerKind.SCRIPT, TrackerKind.SERVICE])
+@pytest.mark.parametrize("kind", [TrackerKind.SCRIPT, TrackerKind.VIRTUAL_SERVER])
 @pytest.mark.parametrize(("value", "states"), [(0, ["BACKUP"]), (1, ["BACKUP", "MASTER"])])
 def test_preemption_waits_for_the_first_result_of_a_weighted_tracker(kind, value, states):
     master, starting = on_one_segment(2)

@@ -64,7 +64,7 @@ def test_script_waits_until_the_adverts_of_another_instance_have_ended():
 
 @pytest.mark.parametrize(
     ("replies", "effects"),
-    [(None, []), (False, blocked(Reason(ReasonKind.WITNESS_UNREACHABLE, ("10.0.0.254",)))), (True, [Fence(PEER)])],
+    [(None, []), (False, blocked(Reason(ReasonKind.NO_WITNESS_REPLY, ("10.0.0.254",)))), (True, [Fence(PEER)])],
 )
 def test_script_starts_only_after_a_reply_of_a_witness(replies, effects):
     backup = Backup()

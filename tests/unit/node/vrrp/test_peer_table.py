@@ -63,7 +63,7 @@ def test_rejected_hellos_are_logged_once_and_explain_a_peer_that_is_down() -> No
     changes(table, table.overdue(4.0), 4.0)
     (problem,) = table.receive(rejected, 4.0)
     assert isinstance(problem, RaiseProblem)
-    assert (problem.subject, problem.reason) == (f"director {PEER}", "its hellos are rejected: another key")
+    assert (problem.subject, problem.reason) == (f"peer {PEER}", "its hellos are rejected: another key")
 
 
 # -- unicast peers without hellos -------------------------------------------------------------------------------------

@@ -95,3 +95,11 @@ def test_comparison_accepts_the_secondary_key_and_other_numbers_of_sections() ->
 
 def test_digests_are_stable_because_releases_compare_them() -> None:
     assert digest_of([digests(TEXT).tags(KEY)[:11]]).hex()[:16] == "e53ce90e17dd5d89"
+
+
+def test_flood_protection_has_the_digest_that_0_4_0_computes() -> None:
+    text = (
+        "virtual_server 192.0.2.1 80 {\nprotocol TCP\nsyn_challenge above 500\nsrc_conn_cur 9\nreal_server 10.0.0.1 80 {\n}\n}\n"
+    )
+    computed = configuration_digests(compile_text(text, "f").configuration, with_secrets=True)
+    assert computed["virtual_server"].hex()[:16] == "42217ef160ce7584"

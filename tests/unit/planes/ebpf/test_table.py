@@ -145,7 +145,7 @@ def random_operation(rng: random.Random) -> Operation:
         persistence_timeout_s=rng.choice([0, 60]),
         persistence_granularity=128 if key.is_ipv6 else 24,
         flood_protection=rng.choice(
-            [FloodProtectionSettings(), FloodProtectionSettings(syn_proof=5), FloodProtectionSettings(src_conn_cur=9)]
+            [FloodProtectionSettings(), FloodProtectionSettings(syn_challenge=5), FloodProtectionSettings(src_conn_cur=9)]
         ),
     )
     forwarding = rng.choice(list(Forwarding))

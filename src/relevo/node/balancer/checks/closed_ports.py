@@ -45,10 +45,10 @@ class ClosedPorts:
             return result
         closed = [port for port, until in self._valid_until.items() if port.address == checked.address and now < until]
         if checked in closed:
-            return Result(Failure.REFUSED, "the datagrams of clients get port unreachable")
+            return Result(Failure.CONNECTION_REFUSED, "the datagrams of clients get port unreachable")
         # The limit applies to all ports of a host, so silence does not show that this one has opened again.
         if closed and runner.machine.failures:
-            return Result(Failure.REFUSED, f"no sign of recovery while port {closed[0].port} uses up the ICMP errors")
+            return Result(Failure.CONNECTION_REFUSED, f"no sign of recovery while port {closed[0].port} uses up the ICMP errors")
         return result
 
 

@@ -20,7 +20,7 @@ def update_cause(runner: CheckRunner, *, was_up: bool) -> None:
         runner.cause_retries = 0
         return
     cause = _cause_of(runner, result)
-    may_be_transient = cause is Cause.FAILURE and result.failure is not Failure.ROLE
+    may_be_transient = cause is Cause.FAILURE and result.failure is not Failure.WRONG_ROLE
     has_retries = not was_up and runner.cause_retries < runner.machine.timing.retry
     if may_be_transient and has_retries and runner.cause is not Cause.FAILURE:
         runner.cause_retries += 1
@@ -44,5 +44,5 @@ def _cause_of(runner: CheckRunner, result: Result) -> Cause:
     if runner.single_writer:
         is_other_role = classify(runner.check, result.failure) is Condition.OTHER_ROLE
     else:
-        is_other_role = result.failure is Failure.ROLE
+        is_other_role = result.failure is Failure.WRONG_ROLE
     return Cause.OTHER_ROLE if is_other_role else Cause.FAILURE

@@ -448,8 +448,8 @@ def _is_better_leader(candidate: CheckRunner, leader: CheckRunner) -> bool:
 def tracker_result(check: TrackerCheck, number: int) -> Result:
     """Turn the value of a tracker into the result of a check (keepalived.conf(5), "FILE_CHECK", "BFD_CHECK")."""
     if isinstance(check, BfdCheck):
-        return Result() if number else Result(Failure.SESSION, f"BFD session {check.session} is down")
-    failed = Result(Failure.FILE, f"track_file {check.track_file} has the value {number}")
+        return Result() if number else Result(Failure.BFD_SESSION, f"BFD session {check.session} is down")
+    failed = Result(Failure.NUMBER_IN_A_FILE, f"track_file {check.track_file} has the value {number}")
     if check.weight == 0:
         fails = (number != 0) is not check.reverse
         return failed if fails else Result(detail=str(number))
@@ -464,7 +464,7 @@ def _agent_result(machine: CheckMachine, result: Result) -> Result:
     """
     last = machine.last
     needs_reply = machine.timing.alpha if machine.is_unproven else not (last or machine.up)
-    if result.failure in (None, Failure.AGENT) or needs_reply:
+    if result.failure in (None, Failure.AGENT_SAYS) or needs_reply:
         return result
     before = "" if last is None else last.detail
     if isinstance(before, Reason) and before.kind == ReasonKind.AGENT_STALE:  # do not nest the reason deeper at every failure

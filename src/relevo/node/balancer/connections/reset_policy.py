@@ -27,7 +27,7 @@ from relevo.model.reload import check_names
 from relevo.model.service_table import DeleteServer, Operation, RetainedServers, ServerEntry, ServerKey, ServiceState
 from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner
 
-LINK_FAILURES: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
+LINK_FAILURES: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL_ERROR))
 """The failures that a broken link can also cause. A failed script is excluded: it may mean that a database is no longer the
 primary, and clients must not keep writing to it for another round of checks.
 """

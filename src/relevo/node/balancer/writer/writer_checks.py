@@ -23,9 +23,9 @@ from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner, C
 from relevo.node.balancer.connections.reset_policy import LINK_FAILURES
 from relevo.node.balancer.effects import CancelProbe, Effect
 
-_WRONG_REPLIES: Final = (Failure.QUERY, Failure.STATUS, Failure.REGEX, Failure.DIGEST, Failure.REPLY)
-_ROLE_FAILURES: Final = (Failure.ROLE, Failure.SCRIPT, Failure.FILE, Failure.AGENT, *_WRONG_REPLIES)
-_REJECTIONS: Final = (Failure.UNAVAILABLE, Failure.LOGIN, Failure.TLS)
+_WRONG_REPLIES: Final = (Failure.QUERY_FAILED, Failure.STATUS, Failure.REGEX, Failure.DIGEST, Failure.WRONG_REPLY)
+_ROLE_FAILURES: Final = (Failure.WRONG_ROLE, Failure.SCRIPT_FAILED, Failure.NUMBER_IN_A_FILE, Failure.AGENT_SAYS, *_WRONG_REPLIES)
+_REJECTIONS: Final = (Failure.UNAVAILABLE, Failure.LOGIN_FAILED, Failure.TLS)
 
 
 class Condition(enum.IntEnum):
@@ -59,7 +59,7 @@ def classify(check: Check, failure: Failure | None) -> Condition:
     if failure in LINK_FAILURES:
         return Condition.UNREACHABLE
     reads_role = isinstance(check, DatabaseCheck) and check.role == PRIMARY
-    if reads_role and failure is not Failure.ROLE:
+    if reads_role and failure is not Failure.WRONG_ROLE:
         return Condition.FAILED
     return Condition.OTHER_ROLE if failure in _ROLE_FAILURES else Condition.FAILED
 
@@ -227,5 +227,5 @@ class WriterChecks(msgspec.Struct):
         if _condition_of(runner) is not Condition.NOT_CHECKABLE:
             return None
         if runner.machine.not_run_result is not None:
-            return Reason(ReasonKind.CHECK_NOT_RUN, (runner.machine.not_run_result.detail,))
+            return Reason(ReasonKind.NOT_RUN, (runner.machine.not_run_result.detail,))
         return runner.down_reason

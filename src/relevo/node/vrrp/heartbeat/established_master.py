@@ -43,7 +43,7 @@ class _Takeover(msgspec.Struct):
     other: PeerInstance
     """The silent master."""
     serves_since: float | None = None
-    was_cut_off: bool = False
+    was_partitioned: bool = False
     is_confirmed: bool = False
     stepped_down_at: float | None = None
 
@@ -102,7 +102,7 @@ class EstablishedMaster:
         router = takeover.other.router
         is_master = router.machine.state is State.MASTER
         if is_master:
-            takeover.was_cut_off |= self._network.reach.get(router.instance.interface) is Reachability.NONE
+            takeover.was_partitioned |= self._network.reach.get(router.instance.interface) is Reachability.NONE
         serves = is_master and self._network.reaches_clients(router.instance.interface)
         if not serves or takeover.other.peer.is_alive:
             takeover.serves_since = None
@@ -112,5 +112,5 @@ class EstablishedMaster:
         # A hypervisor may reply for the gateway although it is cut off, so sessions are required wherever they are listed.
         if router.instance.reset_connections and router.instance.name not in standby.with_sessions:
             return
-        wait_s = LATE_CONFIRM_S if takeover.was_cut_off else CONFIRM_S
+        wait_s = LATE_CONFIRM_S if takeover.was_partitioned else CONFIRM_S
         takeover.is_confirmed = self._update.has_passed(takeover.serves_since + wait_s, now)

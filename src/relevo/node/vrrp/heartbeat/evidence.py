@@ -107,7 +107,7 @@ class EvidenceCollector:
             isolated=self._is_isolated(other, now, worse=worse),
             master_without_adverts=without_adverts,
             connected=self.is_connected(other, now),
-            yields_to_peer=declared.yields_without_proof and peer_is_worse is False,
+            yields_to_peer=declared.yields_without_quorum and peer_is_worse is False,
             must_fence=declared.fence is not None and not is_alive and not is_fenced,
             is_tolerated=other.key in self.unreachable and not is_fenced and self._is_tolerated(other, now),
             all_paths_lost=other.key in self.unreachable
@@ -119,7 +119,7 @@ class EvidenceCollector:
 
     def _compare_reach(self, other: PeerInstance, now: float) -> tuple[bool, bool | None]:
         """Return whether this node has the worse reachability for its sync group, and whether the peer has, if that is known."""
-        name, yields = other.router.instance.name, self._context.configuration.directors.yields_without_proof
+        name, yields = other.router.instance.name, self._context.configuration.directors.yields_without_quorum
         members = self._groups.members_with(name)
         in_group = (self.partitioned.get((member, other.peer.address)) for member in members)
         cut_off = [each for each in in_group if each is not None and not self.is_connected(each, now)]

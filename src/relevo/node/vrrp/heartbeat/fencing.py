@@ -119,7 +119,7 @@ class Fencing:
         witnesses = self._network.witnesses()
         if witnesses and not (replies := self._network.probes.any_replies(witnesses)):
             addresses = " ".join(address for _, address in witnesses)
-            return "" if replies is None else Reason(ReasonKind.WITNESS_UNREACHABLE, (addresses,))
+            return "" if replies is None else Reason(ReasonKind.NO_WITNESS_REPLY, (addresses,))
         failure = attempt.failure if attempt is not None else ""
         if failure and attempt is not None and not self._update.has_passed((attempt.ended_at or 0.0) + RETRY_S, now):
             return failure

@@ -35,7 +35,7 @@ class Quorum:
         """A pair without a witness never yields, because the loss of one node would stop both."""
         declared = self._context.configuration.directors
         has_witness = bool(declared.witnesses and self._network.witnesses())
-        return declared.yields_without_proof and (len(declared.addresses) > 2 or has_witness)
+        return declared.yields_without_quorum and (len(declared.addresses) > 2 or has_witness)
 
     @property
     def lacks_majority(self) -> bool:

@@ -104,7 +104,7 @@ def _with_features(sizes: Sizes, services: Sequence[VirtualServer]) -> Sizes:
     if not sizes.supports_fullnat and any(map(_uses_fullnat, services)):
         sizes = replace(sizes, translations=sizes.connections)
     protections = (service.flood_protection for service in services)
-    if any(each.syn_proof is not None or each.src_conn_rate or each.src_conn_cur for each in protections):
+    if any(each.syn_challenge is not None or each.src_conn_rate or each.src_conn_cur for each in protections):
         sizes = replace(sizes, clients=max(sizes.clients, sizes.connections // CONNECTIONS_PER_CLIENT))
     return sizes
 

@@ -329,7 +329,7 @@ class SyncDaemon:
     def _verified(self, peers: SyncPeers, datagram: bytes, source: str) -> list[bytes]:
         """Verify a datagram; return the IPVS sync messages to import."""
         message = sync_messages.verify(datagram, self._key)
-        if message is sync_messages.MessageDropReason.TAG and self._secondary_key:
+        if message is sync_messages.MessageDropReason.BAD_TAG and self._secondary_key:
             message = sync_messages.verify(datagram, self._secondary_key)
         verified = isinstance(message, Message)
         if self._guard.count_packet(source, useful=verified, trusted=lambda: self.task.peers, now=time.monotonic()):

@@ -37,16 +37,16 @@ class Node:
 def test_report_fails_the_check_of_its_port_for_a_limited_time_and_starts_no_probe():
     node = Node()
     node.report_first_port()
-    assert node.failures() == [Failure.REFUSED, None]
+    assert node.failures() == [Failure.CONNECTION_REFUSED, None]
     assert node.failures(VALID_S) == [None, None]
     assert node.balancer.passive_checks.triggered == 0
 
 
 def test_failed_port_does_not_recover_while_another_port_uses_up_the_errors():
     node = Node()
-    node.runners[1].receive(Result(Failure.REFUSED), 0.0)
+    node.runners[1].receive(Result(Failure.CONNECTION_REFUSED), 0.0)
     node.report_first_port()
-    assert node.failures() == [Failure.REFUSED, Failure.REFUSED]
+    assert node.failures() == [Failure.CONNECTION_REFUSED, Failure.CONNECTION_REFUSED]
     assert node.failures(VALID_S) == [None, None]
 
 
@@ -56,6 +56,6 @@ def test_failed_port_does_not_recover_while_another_port_uses_up_the_errors():
 )
 def test_report_has_no_effect_without_a_silent_check_of_its_port(check, setting):
     node = Node(check, setting)
-    node.runners[1].receive(Result(Failure.REFUSED), 0.0)
+    node.runners[1].receive(Result(Failure.CONNECTION_REFUSED), 0.0)
     node.report_first_port()
     assert node.failures() == [None, None]

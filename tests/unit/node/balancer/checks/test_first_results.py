@@ -19,7 +19,7 @@ PRIMARY = "PGSQL_CHECK {\nuser a\nrole primary\n}\nreal_server 10.0.0.1 80\nreal
 class Site(ServiceHost):
     """The servers with an odd number pass. ``used`` has every set of servers to which the data plane has sent clients."""
 
-    def __init__(self, body, failure=Failure.REFUSED):
+    def __init__(self, body, failure=Failure.CONNECTION_REFUSED):
         super().__init__(lambda check: Result(None if int(check.connect.address[-1]) % 2 else failure), draw=lambda: 0.99)
         self.used = []
         self.declared = compiled(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{body}\n}}").configuration
@@ -45,7 +45,7 @@ class Site(ServiceHost):
 
 
 def test_role_check_keeps_clients_from_a_replica_and_runs_at_once():
-    site = Site(PRIMARY, Failure.ROLE)
+    site = Site(PRIMARY, Failure.WRONG_ROLE)
     site.configure(site.declared)
     assert site.problems() == ["STARTING"]
     site.run(SOON_S)
@@ -53,7 +53,7 @@ def test_role_check_keeps_clients_from_a_replica_and_runs_at_once():
 
 
 def test_restarted_daemon_keeps_its_table_until_a_role_check_has_passed():
-    before, site = Site(PRIMARY, Failure.ROLE), Site(PRIMARY, Failure.ROLE)
+    before, site = Site(PRIMARY, Failure.WRONG_ROLE), Site(PRIMARY, Failure.WRONG_ROLE)
     before.configure(before.declared)
     before.run(SOON_S)
     site.table = before.table

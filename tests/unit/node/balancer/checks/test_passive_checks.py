@@ -82,7 +82,7 @@ def time_out(node, *numbers, result=TIMEOUT):
     [
         (1, (1,), TIMEOUT, State.RETRYING),
         (3, (1, 2), TIMEOUT, State.RETRYING),
-        (3, (1, 2, 3), Result(Failure.REFUSED), State.RETRYING),
+        (3, (1, 2, 3), Result(Failure.CONNECTION_REFUSED), State.RETRYING),
         (3, (1, 2, 3), TIMEOUT, State.UP),
         (3, (1,), Result(Failure.UNREACHABLE, local=True), State.UP),
     ],

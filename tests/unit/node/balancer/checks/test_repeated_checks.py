@@ -34,6 +34,6 @@ def test_check_that_fails_without_a_route_is_repeated(extensions, delay_s):
 @pytest.mark.parametrize(("extensions", "delay_s"), [("on", 0), ("off", 60)])
 def test_other_server_is_checked_when_a_script_brings_one_up(extensions, delay_s):
     balancer = balancer_with(extensions)
-    finish_probes(balancer, 2.0, Result(), Result(Failure.SCRIPT))
+    finish_probes(balancer, 2.0, Result(), Result(Failure.SCRIPT_FAILED))
     finish_probes(balancer, 63.0, Result(), Result())
     assert balancer.services.checks.deadline() == pytest.approx(63.0 + delay_s, abs=0.1)

@@ -100,7 +100,7 @@ def test_server_that_does_not_recover_with_the_others_is_reset() -> None:
 
 
 @pytest.mark.parametrize(("changes", "lost"), [({}, 2), ({"sorry_server": SORRY}, 3)], ids=["alone", "sorry-server"])
-@pytest.mark.parametrize("failure", [Failure.STATUS, Failure.SCRIPT])
+@pytest.mark.parametrize("failure", [Failure.STATUS, Failure.SCRIPT_FAILED])
 def test_responding_failed_server_is_reset_immediately_if_there_is_an_alternative(
     failure: Failure, changes: dict[str, Any], lost: int
 ) -> None:
@@ -144,7 +144,7 @@ def test_alpha_servers_retain_connections_until_a_check_fails(changes: dict[str,
 
 
 @pytest.mark.parametrize("is_backup", [False, True], ids=["sorry server", "backup server"])
-@pytest.mark.parametrize("failure", [Failure.REFUSED, None])
+@pytest.mark.parametrize("failure", [Failure.CONNECTION_REFUSED, None])
 def test_substitute_of_a_previous_daemon_is_retained_until_the_first_result(is_backup: bool, failure: Failure | None) -> None:
     substitute = at(2) if is_backup else SORRY
     declared = service(server(1), replace(server(2), backup=True)) if is_backup else service(server(1), sorry_server=SORRY)
@@ -175,7 +175,7 @@ def weights(pool: Pool) -> dict[Endpoint, int]:
     return {entry.endpoint: entry.weight for entry in pool.balancer.reconciler.desired()[0].servers}
 
 
-@pytest.mark.parametrize("failure", [Failure.UNAVAILABLE, Failure.LOGIN])
+@pytest.mark.parametrize("failure", [Failure.UNAVAILABLE, Failure.LOGIN_FAILED])
 def test_server_that_only_rejects_logins_keeps_its_connections_through_a_reload_and_its_recovery(failure: Failure) -> None:
     pool = Pool(lambda number, now: failure if number == 1 and 20 < now < 40 else None, timing={"rise": 3})
     pool.run(39)
@@ -190,7 +190,7 @@ def test_full_server_loses_its_connections_when_it_fails_otherwise_or_enters_mai
     failures = {1: Failure.UNAVAILABLE, 2: Failure.UNAVAILABLE}
     pool = Pool(lambda number, _: failures.get(number))
     assert pool.run(30) == {}
-    failures[1] = Failure.ROLE
+    failures[1] = Failure.WRONG_ROLE
     assert pool.run(40).keys() == {1}
     pool.deliver(UseOverrides((ServerOverride(service=NAME, server=str(at(2)), mode=ServerMode.MAINT),)))
     assert pool.reset_at.keys() == {1, 2}

@@ -524,7 +524,7 @@ def test_server_of_a_firewall_mark_service_ends_whatever_its_protocol():
 
 def test_server_without_a_port_ends_with_that_of_its_service():
     site = Site(service(replace(database(1), endpoint=Endpoint(at(1).address)), server(2)))
-    site.probe(lambda key: Result(None if key.server.port else Failure.REFUSED))
+    site.probe(lambda key: Result(None if key.server.port else Failure.CONNECTION_REFUSED))
     assert site.reconcile().ended == {at(1)}
 
 

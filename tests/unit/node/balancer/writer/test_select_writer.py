@@ -105,8 +105,8 @@ def with_outdated_primary(rank=MASTER):
 @pytest.mark.parametrize(
     ("failures", "table"),
     [
-        ((FULL, Failure.LOGIN, Failure.TLS), {A: 1}),
-        ((STOPPED, Failure.RESET), {A: 0}),
+        ((FULL, Failure.LOGIN_FAILED, Failure.TLS), {A: 1}),
+        ((STOPPED, Failure.CONNECTION_RESET), {A: 0}),
         ((SILENT, FULL), {A: 0}),
         ((REPLICA, STOPPED, FULL), {}),
     ],
@@ -123,8 +123,8 @@ def test_writer_keeps_its_sessions_until_it_reports_another_role(failures, table
 def test_check_with_a_role_reports_another_role_only_by_that_role():
     timing = configuration().virtual_servers[0].real_servers[0].checks[0].timing
     check = RedisCheck(connect=A, timing=timing, connect_timeout_s=1, role="primary")
-    assert [failure for failure in Failure if classify(check, failure) is Condition.OTHER_ROLE] == [Failure.ROLE]
-    assert classify(replace(check, role=""), Failure.QUERY) is Condition.OTHER_ROLE
+    assert [failure for failure in Failure if classify(check, failure) is Condition.OTHER_ROLE] == [Failure.WRONG_ROLE]
+    assert classify(replace(check, role=""), Failure.QUERY_FAILED) is Condition.OTHER_ROLE
 
 
 @pytest.mark.parametrize("result", [Result(FULL, "the cause"), Result.not_run("the cause")])
@@ -392,7 +392,7 @@ def test_first_reply_after_a_link_failure_restarts_the_other_probes():
         assert {effect.key.server for effect in effects if isinstance(effect, kind)} == {A, C}
     node.results({A: REPLICA})
     assert not any(isinstance(effect, CancelProbe) for effect in node.effects)
-    assert node.results({C: Failure.REFUSED}).writer == B
+    assert node.results({C: Failure.CONNECTION_REFUSED}).writer == B
 
 
 def test_conflict_begins_when_the_writer_passes_again_and_lasts_until_a_check_fails():
@@ -460,7 +460,7 @@ def test_status_states_why_a_passing_server_is_not_the_writer():
         (Selection(BACKUP).peers((A, MASTER, 1)).settle(B), ReasonKind.PEER_WRITER_FAILS),
     ):
         (problem,) = derived_problems(snapshots.node(snapshot_of(node)))
-        assert (problem.level, problem.kind, problem.structured_reason.kind) == (Level.CRITICAL, Kind.SERVICE_DOWN, cause)
+        assert (problem.level, problem.kind, problem.why.kind) == (Level.CRITICAL, Kind.SERVICE_DOWN, cause)
         assert snapshot_of(node).servers[1].unused == Reason(ReasonKind.NO_WRITER)
     assert snapshot_of(Selection().settle(A).settle(A, B)).servers[1].unused == Reason(ReasonKind.OTHER_WRITER, (str(A),))
     without_primary = snapshot_of(Selection().settle())

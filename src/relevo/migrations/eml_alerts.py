@@ -10,15 +10,13 @@ from email.utils import parsedate_to_datetime
 
 import msgspec
 
-from relevo.alerts.alert_texts import StoredAlert
-
 SUFFIX = ".eml"
 _LABEL = re.compile(r"\[[^]]*\] ")
 """The ``router_id`` prefix, which is added to the subject again when the email is sent."""
 
 
 def convert_eml(mail: bytes) -> bytes:
-    """Return the alert in the current format, or nothing if the email is damaged."""
+    """Return the alert as an encoded ``StoredAlert``, or nothing if the email is damaged."""
     message = BytesParser(policy=default).parsebytes(mail)
     if message["Message-ID"] is None or message["Subject"] is None:
         return b""
@@ -30,6 +28,6 @@ def convert_eml(mail: bytes) -> bytes:
         text = message.get_content() if message.get_content_maintype() == "text" else ""
     except LookupError:  # an unknown character set
         return b""
-    return msgspec.json.encode(
-        StoredAlert(at, _LABEL.sub("", str(message["Subject"]), count=1), text.rstrip("\r\n"), str(message["Message-ID"]))
-    )
+    subject = _LABEL.sub("", str(message["Subject"]), count=1)
+    identification = str(message["Message-ID"])
+    return msgspec.json.encode({"at": at, "subject": subject, "body": text.rstrip("\r\n"), "identification": identification})
