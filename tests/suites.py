@@ -16,7 +16,8 @@ LONG: Final = """
 """Random simulations, drills and tests of the test tools. They need no server program, but exceed the time of ``make test``."""
 SUITES: Final = {
     # make test. These tests open no sockets with fixed addresses, so they run in parallel without network namespaces.
-    "core": "sim unit/config unit/docs unit/fsm unit/model unit/node unit/observe unit/schedulers unit/scripts unit/wire",
+    "core": "sim unit/config unit/docs unit/fsm unit/model unit/node unit/observe unit/reload unit/schedulers unit/scripts "
+    "unit/wire",
     # make test.
     "host": ". netns/test_failover.py deployments/test_rules.py",
     # make e2e. Tests with the marker "e2e" belong here too.

@@ -23,13 +23,13 @@ from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Dot1Q, Ether
 from scripts.host_features import FEATURES, Feature, Support
 
-from relevo.host.network.inspect_firewall_and_routing import survey_host_network
+from relevo.firewall.inspect_firewall_and_routing import survey_host_network
+from relevo.host.running_kernel import netfilter_unavailable_reason
 from relevo.host.sockets.address_conflict_listener import ClaimListener
 from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from relevo.planes.interface import Refused
 from tests.conformance.netfilter_queue import Queue
 from tests.conformance.selftest import ADDRESS_FAMILY, CLIENT, DIRECTOR, GATEWAY, PORT, SERVER, VIRTUAL, Topology

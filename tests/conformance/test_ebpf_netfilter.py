@@ -15,13 +15,13 @@ import pytest
 from click.testing import CliRunner
 
 from relevo.cli import doctor
+from relevo.host.running_kernel import netfilter_unavailable_reason
 from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.loader.load_or_adopt import try_load_netfilter
 from relevo.planes.ebpf.netfilter import Reinjector
-from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from tests.conformance.ebpf_director import Director, director, host, loaded_programs
 from tests.conformance.host_setups import CLIENT_BAN, SECOND_CLIENT, TIMEOUT_S, TUN, UNRELATED_RULE, Host
 from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Topology

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from relevo.host.running_kernel import netfilter_unavailable_reason
 from relevo.lab.namespaces import netlink
 from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, EditService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers
 
 pytestmark = pytest.mark.usefixtures("ebpf")

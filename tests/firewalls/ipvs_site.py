@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from relevo.config import compile_text
-from relevo.planes.firewall_review import review_services
+from relevo.firewall.review import review_services
 from relevo.wire.firewall.evaluate import Outcome
 from tests.support.network import FORWARDING, NO_ARP_FOR_LOOPBACK, Network
 

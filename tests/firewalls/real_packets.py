@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from random import Random
 from typing import NamedTuple
 
-from relevo.host.network.firewall import Chains
+from relevo.firewall.ruleset import Chains
 from relevo.lab.namespaces import NetworkNamespaces
 from relevo.model import Endpoint
 from relevo.wire import tcp

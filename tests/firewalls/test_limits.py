@@ -7,10 +7,10 @@ import subprocess
 import pytest
 
 from relevo.config import compile_text
+from relevo.firewall.conflicts import find_conflicts
+from relevo.firewall.review import review_services
 from relevo.host import libc
 from relevo.host.network.netlink import NetlinkSocket
-from relevo.planes.firewall_conflicts import find_conflicts
-from relevo.planes.firewall_review import review_services
 from relevo.wire.firewall import nftables
 from relevo.wire.firewall.evaluate import Outcome
 from tests.conftest import program, shell

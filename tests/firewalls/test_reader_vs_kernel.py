@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from relevo.host.network.firewall import Ruleset
+from relevo.firewall.ruleset import Ruleset
 from relevo.wire.firewall.evaluate import Outcome
 from tests.firewalls import generated_rules
 from tests.firewalls.real_packets import random_case, router

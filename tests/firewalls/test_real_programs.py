@@ -10,11 +10,11 @@ import pytest
 from relevo.cli.setup import check_firewall, command
 from relevo.cli.setup.parameters import Parameters
 from relevo.config import compile_text
-from relevo.daemon.config.check_host import HostChecks
+from relevo.daemon.host_checks.check_host import HostChecks
 from relevo.errors import HostError
+from relevo.firewall.conflicts import Effect, find_conflicts
+from relevo.firewall.review import review_services
 from relevo.model.subnet_interface import HostAddress
-from relevo.planes.firewall_conflicts import Effect, find_conflicts
-from relevo.planes.firewall_review import review_services
 from relevo.wire.firewall.evaluate import Outcome
 from tests.firewalls import programs
 from tests.firewalls.kubernetes_api import NODE_PORT

@@ -15,7 +15,7 @@ from typing import Final
 
 import pytest
 
-from relevo.host.network.iptables import LegacyIptables
+from relevo.firewall.iptables import LegacyIptables
 from relevo.host.network.netlink import NETFILTER, dump_or_empty
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddService, ServiceEntry

@@ -21,6 +21,7 @@ import msgspec
 from relevo.errors import ControlError, DaemonInternalError, NoResponse, PartialReload, RelevoError, UnknownName
 from relevo.model import Endpoint, PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary
+from relevo.model.config_diff import Difference
 from relevo.model.path_check import PathResult
 from relevo.model.process import PlaneAtStop
 from relevo.model.reload import Consequence, Step
@@ -28,7 +29,6 @@ from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
 from relevo.model.service_table import Trace as PlaneTrace
 from relevo.observe.chart_history import ChartSamples, SeriesKey
-from relevo.observe.config_diff import Difference
 from relevo.observe.event_history import Event
 from relevo.observe.rate_history import Sample
 from relevo.observe.snapshot import Snapshot

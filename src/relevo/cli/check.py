@@ -29,9 +29,9 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.host_facts import collect_host_facts
 from relevo.model import Configuration
+from relevo.model.config_json import without_secrets
 from relevo.model.extensions import expected_extensions
 from relevo.model.port_ranges import DEFAULT_EPHEMERAL_PORTS
-from relevo.observe.config_json import without_secrets
 
 STATUS_DIAGNOSTICS: Final = 5
 """The exit status for warnings and errors, as in ``keepalived -t``."""
@@ -77,7 +77,7 @@ def check(
     notices = []
     if not offline:
         from relevo.compat.keepalived.migration_checks import migration_diagnostics
-        from relevo.daemon.config.check_host import Preflight  # imports sockets and netlink, which --offline does not need
+        from relevo.daemon.host_checks.check_host import Preflight  # imports sockets and netlink, which --offline does not need
 
         preflight = Preflight(compiled, positions, file)
         preflight.run()
@@ -85,7 +85,7 @@ def check(
         notices += preflight.notices
         host_results = list(migration_diagnostics(compiled.configuration, file, config_id, plane))
         if compiled.configuration.virtual_servers:
-            from relevo.daemon.config.check_forwarding_loops import check_forwarding_loops  # imports the firewall reader
+            from relevo.daemon.host_checks.check_forwarding_loops import check_forwarding_loops  # imports the firewall reader
 
             host_results += check_forwarding_loops(compiled.configuration, plane)
     blockers = [model_diagnostic for model_diagnostic in host_results if model_diagnostic.severity is not Severity.NOTE]

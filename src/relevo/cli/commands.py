@@ -37,8 +37,8 @@ GROUPS = {
         "trace": ("relevo.cli.trace", "trace", "Show which real server would receive a connection, and why."),
     },
     "Operate": {
-        "plan": ("relevo.cli.plan", "plan", "Preview a reload and its impact on clients (dry run)."),
-        "reload": ("relevo.cli.reload", "reload", "Reload the configuration file, or roll back the last reload."),
+        "plan": ("relevo.cli.reload.plan", "plan", "Preview a reload and its impact on clients (dry run)."),
+        "reload": ("relevo.cli.reload.command", "reload", "Reload the configuration file, or roll back the last reload."),
         "failover": ("relevo.cli.failover", "failover", "Move a VRRP instance to another node (planned failover)."),
         "server": ("relevo.cli.server", "server", "Drain a real server, put it in maintenance or override its weight."),
         "access": ("relevo.cli.access", "access", "Block or allow client addresses and prefixes (access control list)."),

@@ -10,7 +10,7 @@ from relevo.cli.keyword_names import difference_in_keywords
 from relevo.cli.load_config import compile_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
-from relevo.observe.config_diff import differences
+from relevo.model.config_diff import differences
 
 STATUS_DIFFERENT, STATUS_ERROR = 1, 2
 """The exit statuses of diff(1)."""

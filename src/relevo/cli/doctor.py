@@ -24,12 +24,14 @@ from relevo.cli.output import echo, json_of
 from relevo.daemon import sandbox
 from relevo.daemon.components import ROLES
 from relevo.daemon.config.compile_file import blocking_error, compile_file
-from relevo.daemon.config.suggestions import suggestions
+from relevo.daemon.host_checks.suggestions import suggestions
 from relevo.errors import ConfigurationError, ControlError, PlaneError, RelevoError
+from relevo.firewall.review import Review, review_services
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.run_dir import directory_of_daemon, is_locked
 from relevo.host.files.systemd_unit import UNIT, UNIT_USER, uses_unprivileged_unit
 from relevo.host.network.local_addresses import local_addresses_if_known
+from relevo.host.running_kernel import netfilter_unavailable_reason
 from relevo.lab.namespaces import unavailable_reason as namespaces_unavailable
 from relevo.model import Configuration, ServiceKey
 from relevo.model.extensions import Declaration, Extension, expected_extensions
@@ -37,10 +39,8 @@ from relevo.model.path_check import PathStatus
 from relevo.node.balancer.table.plane_table import name_services
 from relevo.planes import ebpf, ipvs, selection
 from relevo.planes.ebpf.loader.load_or_adopt import try_load, try_load_netfilter
-from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from relevo.planes.ebpf.select_interfaces import describe_interfaces
 from relevo.planes.ephemeral_ports import ephemeral_range
-from relevo.planes.firewall_review import Review, review_services
 from relevo.planes.ipvs.handshakes import observer
 from relevo.planes.ipvs.kernel import COUNTERS_FROZEN, are_counters_frozen
 from relevo.planes.proxy.engine import connection_limit

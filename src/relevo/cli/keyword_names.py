@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from relevo.config.language.keyword_reference import blocks
 from relevo.config.language.registry import Keyword
 from relevo.model import Check, Configuration, RealServer, SyncGroup, VirtualServer, VrrpInstance
+from relevo.model.config_diff import Difference
 from relevo.model.reload import Consequence, Step, StepAction
 from relevo.model.trackers import TrackFile, TrackProcess, VrrpScript
-from relevo.observe.config_diff import Difference
 
 Model = type[msgspec.Struct]
 

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from relevo.daemon.component import Component, Daemon
 from relevo.errors import HostError
+from relevo.firewall.service_connections import REMOTE_CLIENTS, ServiceConnections
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.network.listening_ports import listening_endpoints
 from relevo.model import Configuration, Endpoint, ServiceKey
 from relevo.model.readiness import MAX_CHECKED_PORTS, CheckedPort, CheckedPortsChanged
-from relevo.planes.service_connections import REMOTE_CLIENTS, ServiceConnections
 from relevo.wire.firewall.evaluate import Outcome
 
 INTERVAL_S: Final = 3.0

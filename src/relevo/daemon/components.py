@@ -49,10 +49,10 @@ from relevo.daemon.no_accept import Firewall
 from relevo.daemon.pid_files import PidFiles
 from relevo.daemon.plane_cleanup import PlaneCleanup
 from relevo.daemon.publish_problems import ProblemsComponent
+from relevo.daemon.reload.component import VerifiedReloads
 from relevo.daemon.sandbox import Role, supervisor_capabilities
 from relevo.daemon.startup_scripts import StartupScripts
 from relevo.daemon.trackers import TrackersComponent
-from relevo.daemon.verified_reload.component import VerifiedReloads
 from relevo.model.subnet_interface import vip_of_pending
 
 

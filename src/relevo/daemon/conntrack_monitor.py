@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from relevo.daemon.component import Component, Daemon
+from relevo.firewall.service_connections import ipvs_tracks_connections
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.host.network import conntrack
 from relevo.model.problem_kinds import Kind, Level
 from relevo.planes import registry
-from relevo.planes.service_connections import ipvs_tracks_connections
 
 WARNING_SHARE, FULL_SHARE = 0.9, 0.99
 """The count of a full table varies, because entries expire continually."""

@@ -1,7 +1,7 @@
-"""Raises a problem for each service whose packets a rule of the host's firewall takes away (``planes.firewall_conflicts``).
+"""Raises a problem for each service whose packets a rule of the host's firewall takes away (``firewall.conflicts``).
 
 Legacy iptables sends no notifications, and the sandboxed balancer cannot read it, so the supervisor polls the rules.
-Each round also evaluates whether this host could serve its VIPs (``planes.host_readiness``).
+Each round also evaluates whether this host could serve its VIPs (``firewall.host_readiness``).
 """
 
 from __future__ import annotations
@@ -19,6 +19,9 @@ from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.errors import HostError
+from relevo.firewall.conflicts import Conflict, Effect, Search, find_conflicts
+from relevo.firewall.host_readiness import ScriptEffects, evaluate_host, is_forwarding_off_for, scripted_takeovers
+from relevo.firewall.service_connections import ipvs_tracks_connections
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.network.listening_ports import has_listener
@@ -32,9 +35,6 @@ from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.inputs import TakeoverScriptsRun
 from relevo.node.balancer.problem_subjects import subject_of
 from relevo.node.vrrp.effects import LocalAddresses
-from relevo.planes.firewall_conflicts import Conflict, Effect, Search, find_conflicts
-from relevo.planes.host_readiness import ScriptEffects, evaluate_host, is_forwarding_off_for, scripted_takeovers
-from relevo.planes.service_connections import ipvs_tracks_connections
 
 INTERVAL_S: Final = 4.0
 MAX_CPU_SHARE: Final = 0.01

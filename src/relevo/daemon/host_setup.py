@@ -14,7 +14,7 @@ from typing import Final
 
 from relevo.daemon import balancer, checker, sandbox
 from relevo.daemon.component import Component, Daemon
-from relevo.daemon.config import list_references
+from relevo.daemon.host_checks import list_references
 from relevo.errors import HostError
 from relevo.fsm.reporting import Incident, raise_or_clear
 from relevo.host import libc

@@ -1,4 +1,4 @@
-"""The supervisor's part of ``no_accept``: keeps its rules (``host.network.no_accept_rules``) installed."""
+"""The supervisor's part of ``no_accept``: keeps its rules (``firewall.no_accept_rules``) installed."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import asyncio
 from typing import Final
 
 from relevo.daemon.component import Component, Daemon
+from relevo.firewall import no_accept_rules
 from relevo.fsm.reporting import Incident, raise_or_clear
-from relevo.host.network import no_accept_rules
 from relevo.host.network.netlink import NETFILTER, NetlinkSocket
 from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.model import ServiceKey

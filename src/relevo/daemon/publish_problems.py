@@ -19,8 +19,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from relevo.alerts.alert_texts import problem_alert
+from relevo.daemon.balancer import OverridesChanged
 from relevo.daemon.clock import is_set_within
-from relevo.daemon.cluster.publish_digests import OverridesChanged
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.fsm.base import earliest
@@ -32,9 +32,9 @@ from relevo.model.readiness import AttachmentChanged, CheckedPortsChanged, HostR
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.alert_debounce import AlertDebouncer
+from relevo.node.cluster.hello_exchange import HealthSummary
 from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
-from relevo.node.vrrp.hello_exchange import HealthSummary
 from relevo.node.vrrp.inputs import Observation, Standby
 from relevo.observe.backup_readiness import equals_its_peers, readiness_of
 from relevo.observe.event_history import EventKind, EventState

@@ -91,7 +91,7 @@ async def choose_without_loading(configuration: Configuration, refused: Mapping[
 
 async def firewall_loss(configuration: Configuration) -> str:
     """Return why ``auto`` must not select the eBPF programs. The kernel's version does not show that it accepts them all."""
-    from relevo.host.network.firewall import Ruleset
+    from relevo.firewall.ruleset import Ruleset
 
     settings = configuration.global_defs
     if settings.plane != "auto" or not Ruleset().has_input_rules(own_table=settings.firewall.table):

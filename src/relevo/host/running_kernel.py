@@ -1,4 +1,4 @@
-"""Reads the version of the running kernel, and loads its modules."""
+"""Reads the version and features of the running kernel, and loads its modules."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from relevo.host.network.sysctl import read_value
 TIMEOUT_S: Final = 20.0
 PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
 MODPROBE_SYSCTL: Final = "/proc/sys/kernel/modprobe"
+MIN_NETFILTER_KERNEL: Final = (6, 4)
+"""The first Linux version that supports eBPF programs at netfilter hooks."""
 
 
 def kernel_version() -> tuple[int, ...]:
@@ -41,3 +43,10 @@ def _modprobe() -> str:
         return "modprobe"
     is_installed = os.path.isabs(configured) and os.access(configured, os.X_OK)  # a container may lack the host's program
     return configured if is_installed else "modprobe"
+
+
+def netfilter_unavailable_reason() -> str:
+    """Return why this kernel cannot run the netfilter program, or an empty string. Only loading it is conclusive."""
+    if kernel_version() < MIN_NETFILTER_KERNEL:
+        return f"netfilter does not support eBPF programs before Linux {'.'.join(map(str, MIN_NETFILTER_KERNEL))}"
+    return "" if os.path.exists("/sys/kernel/btf/vmlinux") else "this kernel has no BTF type information (CONFIG_DEBUG_INFO_BTF)"

@@ -17,7 +17,7 @@ from relevo.model.services import ServerMode, ServerOverride
 
 
 class Phase(enum.StrEnum):
-    """The progress of a verified reload on one node (``fsm.reload_phases``)."""
+    """The progress of a verified reload on one node (``reload.reload_phases``)."""
 
     PLANNING = "planning"
     PLANNED = "planned"

@@ -1,6 +1,6 @@
 """Extracts the settings that affect clients or a failover, and that are not specific to a node.
 
-Running nodes exchange digests of them (``node.vrrp.section_digests``), and ``relevo pair`` compares them directly. Priorities,
+Running nodes exchange digests of them (``node.cluster.section_digests``), and ``relevo pair`` compares them directly. Priorities,
 preemption, interfaces, local addresses, paths, notifications and the data plane are specific to a node.
 
 Different releases compare these values. A field with its default value is therefore omitted, so that a new keyword changes

@@ -132,7 +132,7 @@ class ReasonKind(enum.StrEnum):
     MORE_SERVICES = "more_services", "{} virtual servers"
     NO_DEFAULT_ROUTE = "no_default_route", "this node has no default route for {}, but peer {} has one"
     PEER_CUT_OFF = "peer_cut_off", "peer {} is unreachable on {}"
-    # -- impact of a configuration change (``observe.reload_impact``)
+    # -- impact of a configuration change (``reload.impact``)
     IMPACT_UNKNOWN = "impact_unknown", "the client impact cannot be predicted"
     NO_IMPACT = "no_impact", "clients are not affected"
     WEB_RESTARTS = "web_restarts", "only dashboard, API and metrics clients may be affected"

@@ -8,8 +8,8 @@ from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from relevo.fsm.heartbeat import PeerLiveness
-from relevo.node.vrrp.hello_exchange import HelloSender
-from relevo.node.vrrp.peer_table import PeerTable
+from relevo.node.cluster.hello_exchange import HelloSender
+from relevo.node.cluster.peer_table import PeerTable
 from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
 from relevo.wire.cluster.hello import Hello
 

@@ -22,8 +22,8 @@ from msgspec.structs import replace
 
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model.reason import Reason, ReasonKind
+from relevo.node.cluster.peer_table import LOST_S, UNREACHABLE_S, PeerTable, sanitised
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
-from relevo.node.vrrp.peer_table import LOST_S, UNREACHABLE_S, PeerTable, sanitised
 from relevo.node.vrrp.router import Router
 from relevo.wire.cluster.hello import MAX_NAME, Hello, truncate
 

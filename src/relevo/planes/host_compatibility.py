@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey
+from relevo.firewall.inspect_firewall_and_routing import HostNetworkSurvey
 from relevo.model import Configuration, Forwarding
 from relevo.node.vrrp.inputs import is_loopback_address
 

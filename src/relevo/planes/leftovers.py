@@ -87,7 +87,7 @@ def _remove_vips(runtime: Path) -> None:
 
 def _remove_no_accept_table(name: str) -> None:
     """Remove the table, if any. keepalived's tables have other families than ``inet``, so an equal name is harmless."""
-    from relevo.host.network import no_accept_rules
+    from relevo.firewall import no_accept_rules
 
     if name:
         no_accept_rules.remove_table(name)

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from relevo.host import running_kernel
 from relevo.model import Configuration
 from relevo.model.extensions import Extension
 from relevo.model.port_ranges import expand_ranges
@@ -131,14 +132,12 @@ def no_firewall_reason(name: str) -> str:
     """Return why a data plane cannot pass clients through the firewall on this kernel; empty if it can."""
     if name != "ebpf":
         return ""
-    from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
-
-    return netfilter_unavailable_reason()
+    return running_kernel.netfilter_unavailable_reason()
 
 
 def host_limitations(name: str, configuration: Configuration | None = None) -> list[str]:
     """Return the limitations of a data plane on this host, for ``configuration`` or, without one, for any."""
-    from relevo.host.network.inspect_firewall_and_routing import survey_host_network
+    from relevo.firewall.inspect_firewall_and_routing import survey_host_network
     from relevo.planes import host_compatibility
 
     problem = no_firewall_reason(name)

@@ -28,12 +28,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.errors import HostError, PlaneError
-from relevo.host.network.inspect_firewall_and_routing import survey_host_network
+from relevo.firewall.conflicts import Effect, find_conflicts
+from relevo.firewall.inspect_firewall_and_routing import survey_host_network
 from relevo.model import Configuration, Forwarding, Sysctl
 from relevo.model.extensions import Extension
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.planes import registry
-from relevo.planes.firewall_conflicts import Effect, find_conflicts
 from relevo.planes.host_compatibility import host_limitations
 from relevo.planes.registry import Choice
 from relevo.planes.side_effects import side_effect_of

@@ -9,8 +9,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from relevo.errors import HostError
+from relevo.firewall.service_connections import ServiceConnections, ipvs_tracks_connections, tracks_only_for_fullnat
 from relevo.model import Configuration, Forwarding, VirtualServer
-from relevo.planes.service_connections import ServiceConnections, ipvs_tracks_connections, tracks_only_for_fullnat
 from relevo.planes.unenforced_protection import firewall_bypass_reason
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relevo.host.network.firewall import Ruleset
+from relevo.firewall.ruleset import Ruleset
 from relevo.model import Configuration
 from relevo.planes import registry
 from relevo.planes.unsupported_features import unsupported_features

@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.errors import HostError
-from relevo.host.network.firewall import Ruleset
-from relevo.host.network.firewall_path import SynTreatment, treatment_of_syn
+from relevo.firewall.packet_path import SynTreatment, treatment_of_syn
+from relevo.firewall.ruleset import Ruleset
 from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.host.network.route_lookup import is_unresolved, route_to
 from relevo.host.sockets.raw_tcp import Captured, TcpCapture

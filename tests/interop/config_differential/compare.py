@@ -12,9 +12,9 @@ from relevo.config import Compiled, PositionIndex, compile_text
 from relevo.config.text.diagnostics import Diagnostic, Severity
 from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.tools.lint import keepalived_differences
-from relevo.daemon.config.check_host import HostChecks
 from relevo.daemon.config.compile_file import BLOCKING
-from relevo.daemon.config.list_references import sync_path
+from relevo.daemon.host_checks.check_host import HostChecks
+from relevo.daemon.host_checks.list_references import sync_path
 from relevo.non_utf8 import decode_lossless
 from tests.difference_usage import DifferenceUsage
 from tests.interop.config_differential import keepalived_values as theirs

@@ -4,10 +4,11 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.daemon.conntrack_monitor import ConntrackMonitor
+from relevo.firewall import service_connections
 from relevo.host.network import conntrack
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Level
-from relevo.planes import registry, service_connections
+from relevo.planes import registry
 from tests.unit.daemon.fake_daemon import FakeDaemon
 
 

@@ -25,7 +25,7 @@ NOT_IN_THE_SUPERVISOR = (
     "argparse difflib json pickle pkgutil shutil statistics tempfile",
 )
 ONLY_FOR_VIRTUAL_SERVERS = (
-    "relevo.daemon.balancer.component relevo.node.balancer.balancer relevo.planes.selection relevo.host.network.firewall",
+    "relevo.daemon.balancer.component relevo.node.balancer.balancer relevo.planes.selection relevo.firewall.ruleset",
     "relevo.probes relevo.schedulers",
 )
 

@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from relevo.daemon.cluster.publish_digests import OverridesChanged
+from relevo.daemon.balancer import OverridesChanged
 from relevo.daemon.publish_problems import ProblemsComponent
 from relevo.model import TrackerKind
 from relevo.model.reason import text_reason

@@ -9,7 +9,7 @@ import pytest
 from relevo.config import compile_text
 from relevo.daemon import no_accept
 from relevo.daemon.no_accept import Firewall
-from relevo.host.network import no_accept_rules
+from relevo.firewall import no_accept_rules
 from relevo.node.vrrp.effects import LocalAddresses
 from tests.conftest import program
 from tests.unit.config.compile_shortcuts import with_instance

@@ -14,8 +14,8 @@ from relevo.model import Configuration, VrrpInstance
 from relevo.model.problem_kinds import MAILS, IncidentKind, Kind
 from relevo.model.reason import text_reason
 from relevo.node import alert_debounce
+from relevo.node.cluster.hello_exchange import HealthSummary
 from relevo.node.vrrp.effects import InstanceChanged
-from relevo.node.vrrp.hello_exchange import HealthSummary
 from tests.support.waiting import async_wait_until
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.observe.snapshots import node

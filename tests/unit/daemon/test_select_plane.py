@@ -70,7 +70,7 @@ async def test_ebpf_is_not_selected_if_the_firewall_needs_a_rejected_program(
     monkeypatch.setattr(registry, "unavailable_reason", lambda name: "no ipvs" if name == "ipvs" and not has_ipvs else "")
     monkeypatch.setattr(registry, "make", lambda *_: FakePlane(lambda _: None))
     monkeypatch.setattr(selection, "_loss_on_this_host", lambda *_: "")
-    monkeypatch.setattr("relevo.host.network.firewall.Ruleset.has_input_rules", lambda _, own_table: has_rules)
+    monkeypatch.setattr("relevo.firewall.ruleset.Ruleset.has_input_rules", lambda _, own_table: has_rules)
     monkeypatch.setattr(load_or_adopt, "try_load_netfilter", lambda: is_rejected and refuse(None))
     denying = replace(SERVED, global_defs=GlobalDefs(deny_file="/dev/null"))
     selector = PlaneSelector(tmp_path, FakeReporter())

@@ -14,7 +14,7 @@ import pytest
 
 from relevo.api.schema import Reloaded
 from relevo.daemon import supervisor as supervisors
-from relevo.daemon.balancer import balancer_of
+from relevo.daemon.balancer.find_component import balancer_of
 from relevo.daemon.balancer.ipc_messages import UseOverrides
 from relevo.daemon.child_process import Process
 from relevo.daemon.component import Component
@@ -28,8 +28,8 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted
 from relevo.errors import PartialReload
 from relevo.model import Configuration, Endpoint, GlobalDefs, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.model.config_diff import differences
 from relevo.model.reason import Reason, ReasonKind
-from relevo.observe.config_diff import differences
 from tests.support.waiting import async_wait_until
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 

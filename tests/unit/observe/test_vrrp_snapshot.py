@@ -4,8 +4,8 @@ from msgspec.structs import asdict, astuple, fields
 
 from relevo.model import GarpPolicy, Tracked, TrackerKind, VirtualAddress
 from relevo.model.reason import Reason, ReasonKind
-from relevo.node.vrrp.hello_exchange import HelloSender
-from relevo.node.vrrp.peer_table import Peer, PeerTable
+from relevo.node.cluster.hello_exchange import HelloSender
+from relevo.node.cluster.peer_table import Peer, PeerTable
 from relevo.node.vrrp.router import DroppedAdvert
 from relevo.observe import snapshot
 from relevo.observe.cluster_snapshot import members, unreachable_peers

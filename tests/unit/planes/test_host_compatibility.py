@@ -3,7 +3,7 @@
 import pytest
 from scripts.host_features import FEATURES, Support
 
-from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey
+from relevo.firewall.inspect_firewall_and_routing import HostNetworkSurvey
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, VirtualServer
 from relevo.planes.ebpf.fullnat_sources import choose_ports
 from relevo.planes.host_compatibility import host_limitations

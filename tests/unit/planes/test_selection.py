@@ -9,19 +9,18 @@ from unittest.mock import Mock
 import pytest
 
 from relevo.config import Severity, compile_text
-from relevo.daemon.config.check_host import HostChecks
 from relevo.daemon.config.validate_candidate import read_candidate
+from relevo.daemon.host_checks.check_host import HostChecks
 from relevo.daemon.options import Options
 from relevo.daemon.protection_problems import ProtectionProblems
 from relevo.errors import PlaneError
-from relevo.host.network.firewall import Ruleset
-from relevo.host.network.inbound_filters import InboundFilters
-from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey, survey_host_network
+from relevo.firewall.conflicts import Effect, Search
+from relevo.firewall.inbound_filters import InboundFilters
+from relevo.firewall.inspect_firewall_and_routing import HostNetworkSurvey, survey_host_network
+from relevo.firewall.ruleset import Ruleset
 from relevo.host.network.netlink import NetlinkSocket
 from relevo.host.processes import privileges
 from relevo.planes import registry, selection, side_effects, unenforced_protection
-from relevo.planes.ebpf import requirements
-from relevo.planes.firewall_conflicts import Effect, Search
 from tests.conftest import program
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.in_process_daemon import relevo
@@ -48,7 +47,7 @@ def host(monkeypatch):
         return host.source_nat
 
     monkeypatch.setattr(registry, "unavailable_reason", lambda name: host.unavailable.get(name, ""))
-    monkeypatch.setattr(requirements, "netfilter_unavailable_reason", lambda: host.no_netfilter)
+    monkeypatch.setattr("relevo.host.running_kernel.netfilter_unavailable_reason", lambda: host.no_netfilter)
     monkeypatch.setattr(unenforced_protection, "Ruleset", lambda: SimpleNamespace(has_input_rules=lambda **_: host.has_rules))
     monkeypatch.setattr(selection, "survey_host_network", lambda: host.survey)
     monkeypatch.setattr(selection, "find_conflicts", lambda _, plane: Search(host.conflicts if plane == "ipvs" else []))

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from relevo.host.network.firewall_path import SynTreatment
+from relevo.firewall.packet_path import SynTreatment
 from relevo.host.sockets.raw_tcp import Captured, TcpCapture
 from relevo.host.sockets.socket_filter import accept_established
 from relevo.model import Endpoint, Protocol, ServiceKey

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from relevo.cli.setup.check_host import run_program, unit_property
 from relevo.cli.setup.configuration_text import SYNC_GROUPS
 from relevo.cli.setup.parameters import Parameters
-from relevo.host.network.firewall import Ruleset
-from relevo.host.network.firewall_path import ICMPV6, TO_SOCKET
-from relevo.planes.service_connections import REMOTE_CLIENTS
+from relevo.firewall.packet_path import ICMPV6, TO_SOCKET
+from relevo.firewall.ruleset import Ruleset
+from relevo.firewall.service_connections import REMOTE_CLIENTS
 from relevo.wire import vrrp
 from relevo.wire.cluster import heartbeat, hello
 from relevo.wire.firewall.evaluate import INVALID, NEW, BaseChain, Interface, Outcome, Packet, reachable_chains

@@ -33,8 +33,8 @@ from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.path_security import create_directories, open_file
 from relevo.host.files.run_dir import private_directory, runtime_directory
 from relevo.host.files.state_dir import belongs_to, fallback_warnings, state_directory
+from relevo.model.config_json import without_secrets
 from relevo.model.process import PlaneAtStop, Processes
-from relevo.observe.config_json import without_secrets
 
 FEATURES: Final = """
 configure options: --enable-json --enable-bfd --enable-regex --enable-snmp --enable-snmp-rfcv2 --enable-snmp-rfcv3 --enable-dbus
@@ -102,8 +102,8 @@ def _test_configuration(file: str, config_id: str | None, out: TextIO, *, includ
     """Check a file like ``keepalived -t``: write the diagnostics to ``out``, and return the exit status of the most severe."""
     # Imported late: the daemon loads this module but not the compiler, which ``load_in_child`` runs in another process.
     from relevo.config import STATUS_UNREADABLE, PositionIndex, exit_status, render
-    from relevo.daemon.config.check_host import Preflight
     from relevo.daemon.config.compile_file import compile_file, include_failed, validation_failures
+    from relevo.daemon.host_checks.check_host import Preflight
 
     positions = PositionIndex()
     try:

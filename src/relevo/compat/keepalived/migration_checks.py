@@ -19,7 +19,7 @@ from typing import Final
 from relevo.compat.keepalived.options import OPTIONS, Arguments, BadOption, parse_arguments
 from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
-from relevo.daemon.config import list_references
+from relevo.daemon.host_checks import list_references
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.network.local_addresses import local_addresses_if_known
 from relevo.model import Configuration

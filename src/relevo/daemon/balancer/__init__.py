@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.daemon.component import ComponentSpec, Daemon, has_virtual_servers, lazy_factory
+from relevo.daemon.component import ComponentSpec, has_virtual_servers, lazy_factory
 from relevo.daemon.sandbox import BASE_CALLS, BPF_COMMANDS, CONNECT_CALLS, INET, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, TLS, Role
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import OWN, READ, WRITE, Access
-
-if TYPE_CHECKING:
-    from relevo.daemon.balancer.component import BalancerComponent
 
 _ROLE: Final = Role(
     name="balancer",
@@ -80,10 +77,5 @@ ENTRY: Final = ComponentSpec(
 )
 
 
-def balancer_of(daemon: Daemon) -> BalancerComponent:
-    """Return the component for a request about virtual servers. A node without any imports it only then."""
-    return cast("BalancerComponent", daemon.require(ENTRY))
-
-
-def existing_balancer(daemon: Daemon) -> BalancerComponent | None:
-    return cast("BalancerComponent | None", daemon.existing(ENTRY))
+class OverridesChanged:
+    """The event after a change of the server overrides."""

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.daemon import sandbox
-from relevo.daemon.balancer import ENTRY, ROLES, ipc_messages, worker
+from relevo.daemon.balancer import ENTRY, ROLES, OverridesChanged, ipc_messages, worker
 from relevo.daemon.balancer.diagnosis import Diagnostics
 from relevo.daemon.balancer.handover_resets import HandoverResets
 from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
@@ -31,7 +31,6 @@ from relevo.daemon.balancer.writer_store import WriterStore
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.cluster.keys import ClusterKeys
-from relevo.daemon.cluster.publish_digests import OverridesChanged
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.ipc_messages import DryRun, Reload, ReloadSteps
 from relevo.daemon.select_plane import load_in_child, try_load

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from relevo.daemon.component import Daemon
 from relevo.daemon.firewall_monitor import FirewallMonitor
+from relevo.firewall.conflicts import allow_for_source_nat, lacks_return_route
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
@@ -21,7 +22,6 @@ from relevo.model.service_table import ServiceState
 from relevo.node.balancer.effects import StartDiagnosis
 from relevo.node.balancer.inputs import Diagnosed
 from relevo.planes import registry
-from relevo.planes.firewall_conflicts import allow_for_source_nat, lacks_return_route
 
 COUNTER_DELAY_S: Final = 1.0
 """Seconds after a capture until the counters show whether its clients were admitted. IPVS updates them every 2 s."""

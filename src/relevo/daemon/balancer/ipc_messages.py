@@ -22,7 +22,6 @@ from relevo.model.connection_log import LogBatch
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import SyncState
 from relevo.node.balancer.checks.schedule_checks import CheckKey
-from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.effects import RememberWriters, ServerFound, ServiceFound, StartDiagnosis
 from relevo.node.balancer.flood_reports import FloodProtectionChanged
 from relevo.node.balancer.inputs import (
@@ -39,6 +38,7 @@ from relevo.node.balancer.inputs import (
     UseOverrides,
 )
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
+from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.vrrp.effects import InstanceHandover, LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
 from relevo.observe.snapshot import BalancerSnapshot

@@ -9,7 +9,7 @@ import asyncio
 import time
 from typing import Final
 
-from relevo.daemon.balancer import balancer_of
+from relevo.daemon.balancer.find_component import balancer_of
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.vrrp.ipc_messages import PeerAvailable

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from relevo.daemon.balancer import existing_balancer
+from relevo.daemon.balancer import OverridesChanged
+from relevo.daemon.balancer.find_component import existing_balancer
 from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.component import Component, Daemon
 from relevo.host.files.secret_files import Key
 from relevo.model import Configuration
 from relevo.model.compared_settings import Section
-from relevo.node.vrrp.section_digests import SectionDigests, configuration_digests, digest_of
+from relevo.node.cluster.section_digests import SectionDigests, configuration_digests, digest_of
 
 
 def access_digest(configuration: Configuration, copies: Mapping[str, str] = MappingProxyType({})) -> bytes:
@@ -32,10 +33,6 @@ def _checksum(path: str) -> int | None:
         return checksum(path)
     except OSError:  # the balancer's component reports it
         return None
-
-
-class OverridesChanged:
-    """The event after a change of the server overrides."""
 
 
 class DigestPublisher(Component):

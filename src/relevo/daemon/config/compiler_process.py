@@ -77,7 +77,7 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
     from relevo.daemon.config.compile_file import blocking_error
     from relevo.daemon.config.host_check_process import add_diagnostics, add_likely_mistakes
     from relevo.daemon.config.list_mistakes import mistakes_of, outline_of
-    from relevo.daemon.config.script_users import check_script_users
+    from relevo.daemon.host_checks.script_users import check_script_users
     from relevo.host.files.host_facts import collect_host_facts
 
     environment = collect_host_facts(job.file, job.config_id)  # before the sandbox: routing table names are read from files

@@ -17,8 +17,8 @@ from relevo.host.files.configuration_file import is_pseudo_file, read_configurat
 from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.host.files.read_includes import read_included
 from relevo.model import Configuration
+from relevo.model.config_diff import Difference
 from relevo.non_utf8 import decode_lossless, encode_lossless
-from relevo.observe.config_diff import Difference
 
 # -- configuration files, lists and keys that were edited, added or removed since they were loaded ---------------------
 

@@ -19,8 +19,8 @@ import msgspec
 from relevo.config import Compiled, PositionIndex, Severity
 from relevo.config.tools.lint import likely_mistakes
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
-from relevo.daemon.config.list_references import KeywordPath, sync_path
 from relevo.daemon.config.load_protocol import next_frame
+from relevo.daemon.host_checks.list_references import KeywordPath, sync_path
 from relevo.model import Configuration
 from relevo.wire.ipc_framing import Deframer, decoder
 
@@ -82,7 +82,7 @@ def _add(diagnostics: Iterable[ModelDiagnostic], compiled: Compiled, positions: 
 
 def serve(reader: socket.socket) -> None:
     """Respond to the reader's request, if one arrives."""
-    from relevo.daemon.config.check_host import HostChecks  # imported here because the compiler does not need it
+    from relevo.daemon.host_checks.check_host import HostChecks  # imported here because the compiler does not need it
 
     if body := next_frame(reader, Deframer()):
         request: HostCheckRequest = decoder(HostCheckRequest)(body)

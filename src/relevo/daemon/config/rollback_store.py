@@ -31,7 +31,7 @@ from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.state_file import StateFile, StateName
 from relevo.model import Configuration
 from relevo.model.reason import Reason, ReasonKind
-from relevo.node.vrrp.section_digests import configuration_digests
+from relevo.node.cluster.section_digests import configuration_digests
 from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.wire.damaged_json import intact_objects
 

@@ -76,9 +76,9 @@ async def _check_plane(
     loaded: LoadResult, current: Configuration, plane: str, refused: Mapping[str, str], *, check_host: bool, is_stored: bool
 ) -> LoadResult:
     """Reject a candidate with virtual servers that the running data plane cannot serve. Raises ``PlaneError``."""
+    from relevo.firewall.conflicts import harm_of_adding_fullnat
+    from relevo.firewall.service_connections import tracks_only_for_fullnat
     from relevo.planes import selection  # imported lazily: a node without virtual servers needs none of these
-    from relevo.planes.firewall_conflicts import harm_of_adding_fullnat
-    from relevo.planes.service_connections import tracks_only_for_fullnat
 
     configuration, rejection = loaded.configuration, loaded.error
     try:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from relevo.api import schema
-from relevo.daemon.balancer import balancer_of
+from relevo.daemon.balancer.find_component import balancer_of
 from relevo.daemon.balancer.ipc_messages import ReadLog
 from relevo.daemon.component import Component, Daemon
 from relevo.errors import ControlError

@@ -12,7 +12,7 @@ from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.request_handlers import execute_peer_command, handle
 from relevo.errors import NoResponse
 from relevo.host.files.run_dir import SOCKET_NAME
-from relevo.node.vrrp.command_exchange import CommandReceived
+from relevo.node.cluster.command_exchange import CommandReceived
 
 
 class ControlComponent(Component):

@@ -12,7 +12,7 @@ from typing import Final
 
 from relevo.api import schema
 from relevo.api.schema import MovedInstance
-from relevo.daemon.balancer import balancer_of, existing_balancer
+from relevo.daemon.balancer.find_component import balancer_of, existing_balancer
 from relevo.daemon.component import Daemon
 from relevo.daemon.control.provider_failover import confirm_or_take_back, require_reachable_providers
 from relevo.daemon.vrrp.component import VrrpComponent

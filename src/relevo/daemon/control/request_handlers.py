@@ -20,13 +20,13 @@ from relevo.api import schema
 from relevo.api.schema import Request
 from relevo.api.server import display_user, respond
 from relevo.daemon import connection_log
-from relevo.daemon.balancer import balancer_of, existing_balancer
+from relevo.daemon.balancer.find_component import balancer_of, existing_balancer
 from relevo.daemon.component import Daemon
 from relevo.daemon.control import planned_failover
 from relevo.daemon.local_connections import store_shared_connections
 from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.reload.component import VerifiedReloads
 from relevo.daemon.trackers import TrackersComponent
-from relevo.daemon.verified_reload.component import VerifiedReloads
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, NoResponse, RelevoError
 from relevo.host.network.local_addresses import local_addresses_if_known
@@ -45,7 +45,7 @@ from relevo.model.extensions import expected_extensions
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_activity import ServerActivity
-from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived
+from relevo.node.cluster.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
 from relevo.observe.chart_history import ChartSamples
 from relevo.observe.event_history import EventKind, EventState

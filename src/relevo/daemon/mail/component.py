@@ -11,7 +11,7 @@ from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify_scripts import Notifier
 from relevo.daemon.balancer.ipc_messages import ReconcileResult, ShutdownNotice
 from relevo.daemon.component import Component, Daemon
-from relevo.daemon.config import list_references
+from relevo.daemon.host_checks import list_references
 from relevo.daemon.mail.pending_alerts import PendingAlerts
 from relevo.daemon.worker_component import WorkerGivenUp
 from relevo.model import Configuration

@@ -14,7 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.daemon.balancer import balancer_of, existing_balancer
+from relevo.daemon.balancer.find_component import balancer_of, existing_balancer
 from relevo.daemon.child_process import Process
 from relevo.daemon.component import Daemon
 from relevo.daemon.control.snapshot_cache import SnapshotCache

@@ -49,15 +49,15 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.process import PlaneAtStop
 from relevo.model.readiness import AttachmentChanged, HostReadiness
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.node.balancer.config_consistency import ServiceStatus
+from relevo.node.cluster.command_exchange import SendCommand
+from relevo.node.cluster.config_consistency import ServiceStatus
+from relevo.node.cluster.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
+from relevo.node.cluster.section_digests import SectionDigests
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.vrrp.command_exchange import SendCommand
 from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, OutdatedPrimaries, SessionChanged
 from relevo.node.vrrp.engine import startup_hold_s
-from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneFailing, PlaneReady, Standby, Synced
 from relevo.node.vrrp.resume_state import ResumeState
-from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.observe.backup_readiness import differs_from_healthy_master, equals_its_peers, may_preempt
 from relevo.observe.describe_decision import describe_decision
 from relevo.observe.failover_cause import Amended

@@ -20,9 +20,9 @@ from relevo.daemon.trackers import TrackersComponent
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
+from relevo.node.cluster.hello_exchange import StepDownReasons
 from relevo.node.trackers import Trackers
 from relevo.node.vrrp.effects import InstanceChanged
-from relevo.node.vrrp.hello_exchange import StepDownReasons
 from relevo.observe.event_history import Event, EventKind, EventState
 from relevo.observe.failover_cause import TAKEOVERS, Amended, cause_of, master_of
 from relevo.observe.snapshot import InstanceSnapshot, VrrpSnapshot

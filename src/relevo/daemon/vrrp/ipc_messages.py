@@ -8,7 +8,8 @@ from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Respo
 from relevo.fsm.reporting import Reportable
 from relevo.model.cluster_commands import PeerOutcome
 from relevo.node.balancer.inputs import PeerDigests, PeerWriters
-from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived, SendCommand
+from relevo.node.cluster.command_exchange import CommandExecuted, CommandReceived, SendCommand
+from relevo.node.cluster.hello_exchange import NodeStatus
 from relevo.node.vrrp.effects import (
     Fence,
     GroupChanged,
@@ -24,7 +25,6 @@ from relevo.node.vrrp.effects import (
     SessionChanged,
     VipsHandedOver,
 )
-from relevo.node.vrrp.hello_exchange import NodeStatus
 from relevo.node.vrrp.inputs import (
     AnnouncementRequested,
     FailoverRequested,

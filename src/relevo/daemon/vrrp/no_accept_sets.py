@@ -1,4 +1,4 @@
-"""The VRRP process's part of ``no_accept``: keeps its VIPs in the sets of ``host.network.no_accept_rules``.
+"""The VRRP process's part of ``no_accept``: keeps its VIPs in the sets of ``firewall.no_accept_rules``.
 
 Errors are ignored here. They mean that the rules are missing, which the supervisor reports.
 """
@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from relevo.host.network import no_accept_rules
+from relevo.firewall import no_accept_rules
 from relevo.host.network.netlink import NETFILTER, NetlinkSocket
 from relevo.model import Configuration
 from relevo.node.vrrp.effects import AddAddress, Effect

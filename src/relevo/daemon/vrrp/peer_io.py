@@ -33,9 +33,8 @@ from relevo.host.sockets.peer_sockets import (
 )
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
-from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.inputs import PeerDigests, PeerWriters
-from relevo.node.vrrp.command_exchange import (
+from relevo.node.cluster.command_exchange import (
     CommandEffect,
     CommandExchange,
     CommandExecuted,
@@ -43,9 +42,10 @@ from relevo.node.vrrp.command_exchange import (
     SendCommand,
     Transmit,
 )
+from relevo.node.cluster.config_consistency import ServiceStatus
+from relevo.node.cluster.hello_exchange import HELLO_INTERVAL_S, HelloSender, NodeStatus
 from relevo.node.vrrp.effects import PublishInstanceStatus
 from relevo.node.vrrp.engine import VrrpEngine
-from relevo.node.vrrp.hello_exchange import HELLO_INTERVAL_S, HelloSender, NodeStatus
 from relevo.node.vrrp.inputs import HelloReceived, Input, PeersConfigured
 from relevo.observe.failover_cause import Takeovers
 

@@ -15,7 +15,7 @@ from relevo.model.problem_kinds import Level
 from relevo.model.readiness import LocalServiceState
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.trackers import RESULT_EXPIRES_S
-from relevo.node.vrrp.hello_exchange import HealthSummary
+from relevo.node.cluster.hello_exchange import HealthSummary
 from relevo.node.vrrp.inputs import Input, TrackersStalled
 
 RENEW_S: Final = 2.0

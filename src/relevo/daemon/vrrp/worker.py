@@ -56,18 +56,18 @@ from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind
 from relevo.model.reason import Reason, ReasonKind
-from relevo.node.balancer.config_consistency import ServiceStatus
+from relevo.node.cluster.command_exchange import CommandExecuted, SendCommand
+from relevo.node.cluster.config_consistency import ServiceStatus
+from relevo.node.cluster.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
+from relevo.node.cluster.section_digests import SectionDigests
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
-from relevo.node.vrrp.command_exchange import CommandExecuted, SendCommand
 from relevo.node.vrrp.expected_takeover import ExpectedTakeover
-from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import NetworkState
 from relevo.node.vrrp.resume_state import ResumeState
-from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.observe.cluster_snapshot import members, unreachable_peers
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 

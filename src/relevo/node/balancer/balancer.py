@@ -21,7 +21,6 @@ from relevo.model.reload import Step
 from relevo.model.service_table import ServiceState
 from relevo.node.balancer.checks.passive_checks import PassiveChecks
 from relevo.node.balancer.clients.monitor import ClientMonitor
-from relevo.node.balancer.config_consistency import ConsistencyCheck
 from relevo.node.balancer.effects import Effect, ReconcileTable
 from relevo.node.balancer.inputs import (
     BalancerState,
@@ -38,6 +37,7 @@ from relevo.node.balancer.select_bgp_routes import BgpRoutes, ServingState
 from relevo.node.balancer.service_pools import Services
 from relevo.node.balancer.table.plane_table import PlaneTable
 from relevo.node.balancer.table.reconciler import Reconciler
+from relevo.node.cluster.config_consistency import ConsistencyCheck
 from relevo.node.component import Component
 from relevo.node.plan.balancer import BalancerBefore, balancer_steps
 

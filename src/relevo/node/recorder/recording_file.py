@@ -25,12 +25,12 @@ from relevo.migrations.names_of_0_4 import TAGS, WORKERS
 from relevo.migrations.rename import with_current_names
 from relevo.model.routes import Route, Rule
 from relevo.node.balancer.inputs import Input as BalancerInput
+from relevo.node.cluster.hello_exchange import HealthSummary, StepDownReasons
 from relevo.node.recorder import record_balancer, record_vrrp, ring_buffer
 from relevo.node.recorder.record_balancer import BalancerStart
 from relevo.node.recorder.record_vrrp import VrrpStart
 from relevo.node.recorder.records import Called, Decided, Gap, Input, InputInterner, Record, Value, unpack
 from relevo.node.recorder.redaction import Redactor
-from relevo.node.vrrp.hello_exchange import HealthSummary, StepDownReasons
 from relevo.node.vrrp.inputs import Configure, PacketReceived, RouteFailed
 from relevo.node.vrrp.inputs import Input as VrrpInput
 

@@ -36,6 +36,7 @@ from relevo.model.service_table import (
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import PeerDigests, ProbeFinished
 from relevo.node.balancer.select_bgp_routes import RouteChanged
+from relevo.node.cluster.peer_table import PeerTable
 from relevo.node.recorder.record_balancer import BalancerStart, ServerEnded, ServersRemoved, TableRead, as_observed
 from relevo.node.recorder.record_vrrp import VrrpStart
 from relevo.node.recorder.recording_file import Call, Decision, Segment
@@ -44,7 +45,6 @@ from relevo.node.vrrp.bfd_sessions import MAX_DISCRIMINATOR, MAX_TTL
 from relevo.node.vrrp.effects import Effect, InstanceChanged, PeerChanged
 from relevo.node.vrrp.engine import VrrpEngine, assume_success
 from relevo.node.vrrp.inputs import AddressOperationFailed, BfdReceived, HelloReceived, Input, SendFailed, SocketFailed
-from relevo.node.vrrp.peer_table import PeerTable
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 
 CATCH_UP_S: Final = 75.0

@@ -11,9 +11,9 @@ from typing import ClassVar, Final
 from relevo.fsm.vrrp import State
 from relevo.model.extensions import Extension
 from relevo.model.reason import Reason, ReasonKind
+from relevo.node.cluster.peer_table import sanitised
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, HostProbed
-from relevo.node.vrrp.peer_table import sanitised
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.cluster.heartbeat import router_key

@@ -10,10 +10,10 @@ from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.node.cluster.peer_table import PeerTable
 from relevo.node.vrrp.arp_pace import ArpPace, Traffic
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.inputs import AddressKey, NetworkState
-from relevo.node.vrrp.peer_table import PeerTable
 from relevo.node.vrrp.reconcile_addresses import (
     OwnedAddresses,
 )

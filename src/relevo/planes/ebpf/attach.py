@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.network.inspect_firewall_and_routing import DOCKER_BRIDGE
+from relevo.firewall.inspect_firewall_and_routing import DOCKER_BRIDGE
 from relevo.host.network.netlink import ROUTE, NetlinkError, request_once
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.loader.loaded_instance import LINKS, Instance

@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from relevo.host.network.inbound_filters import LOOSE, STRICT
+from relevo.firewall.inbound_filters import LOOSE, STRICT
 from relevo.host.network.sysctl import Sysctl, read_value
 from relevo.non_utf8 import decode_lossless
 from relevo.planes.interface import PlaneEvent

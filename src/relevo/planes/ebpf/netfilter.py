@@ -20,15 +20,15 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
+from relevo.firewall.inbound_filters import InboundFilters as HostFilters
 from relevo.host import libc
-from relevo.host.network.inbound_filters import InboundFilters as HostFilters
 from relevo.host.network.netlink import NETFILTER, ROUTE
 from relevo.host.network.netlink_monitor import NetlinkMonitor
+from relevo.host.running_kernel import netfilter_unavailable_reason
 from relevo.host.visibility import is_access_denied
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.layout import SettingFlag
 from relevo.planes.ebpf.loader.loaded_instance import LINKS, Instance
-from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.run_in_thread import in_thread

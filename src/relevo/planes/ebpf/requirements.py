@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import errno
 from functools import cache
-from pathlib import Path
 from typing import Final
 
 from relevo.errors import PlaneError
 from relevo.host.processes import privileges
-from relevo.host.running_kernel import kernel_version
 from relevo.model import Forwarding, Protocol, TunnelKind
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.loader.libbpf import library, require_programs
@@ -37,8 +35,6 @@ SYNC_SYSCTLS: Final = ("sync_ports", "sync_refresh_period", "sync_retries", "syn
 MAX_SERVERS: Final = 4096
 """Maximum servers per service: the programs do not iterate over longer lists."""
 MISSING_CAPABILITIES: Final = "CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN are required"
-MIN_NETFILTER_KERNEL: Final = (6, 4)
-"""The first Linux version that supports eBPF programs at netfilter hooks."""
 
 
 def capabilities_of_ebpf() -> Capabilities:
@@ -83,10 +79,3 @@ def unavailable_reason() -> str:
     except OSError as error:
         return f"{error.strerror}: {MISSING_CAPABILITIES}" if error.errno == errno.EPERM else str(error)
     return ""
-
-
-def netfilter_unavailable_reason() -> str:
-    """Return why this kernel cannot run the netfilter program, or an empty string. Only loading it is conclusive."""
-    if kernel_version() < MIN_NETFILTER_KERNEL:
-        return f"netfilter does not support eBPF programs before Linux {'.'.join(map(str, MIN_NETFILTER_KERNEL))}"
-    return "" if Path("/sys/kernel/btf/vmlinux").exists() else "this kernel has no BTF type information (CONFIG_DEBUG_INFO_BTF)"

@@ -30,7 +30,7 @@ from relevo.errors import ControlError
 from relevo.model.reload import Impact, format_step
 from relevo.observe.cluster_nodes import cluster_nodes
 from relevo.observe.explain import Sentence
-from relevo.observe.plan_text import HEADINGS, MORE, format_subjects
+from relevo.reload.plan_text import HEADINGS, MORE, format_subjects
 from relevo.web.access_control import Permission
 from relevo.web.action_forms import Change, Form, ImpactPreview, impact_of, parse_form, prompt_for
 from relevo.web.daemon_client import Daemon, SnapshotCache, send_request

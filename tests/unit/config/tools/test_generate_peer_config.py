@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from relevo.cli.pair import pair
 from relevo.config import HostEnvironment, Included, Severity, compile_text
 from relevo.config.tools.generate_peer_config import generate_peer, other_name
-from relevo.observe.config_diff import differences
+from relevo.model.config_diff import differences
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 INSTANCE = "vrrp_instance V {{\n  interface eth0\n  virtual_router_id 1\n{}\n  virtual_ipaddress {{\n    10.0.0.1\n  }}\n}}\n"

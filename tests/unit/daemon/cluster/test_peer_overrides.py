@@ -12,8 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.api import schema
+from relevo.daemon.balancer import OverridesChanged
 from relevo.daemon.cluster.peer_overrides import PeerOverrides
-from relevo.daemon.cluster.publish_digests import DigestPublisher, OverridesChanged
+from relevo.daemon.cluster.publish_digests import DigestPublisher
 from relevo.daemon.vrrp.ipc_messages import PeerAvailable
 from relevo.host.files.secret_files import Key
 from relevo.model import GlobalDefs, ServerMode, ServerOverride

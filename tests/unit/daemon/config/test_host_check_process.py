@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from relevo.daemon.config import load_protocol, reader_process
-from relevo.daemon.config.check_host import HostChecks
 from relevo.daemon.config.validate_candidate import load_async
+from relevo.daemon.host_checks.check_host import HostChecks
 from relevo.daemon.options import Options
 from tests.unit.in_process_daemon import RunningDaemon
 

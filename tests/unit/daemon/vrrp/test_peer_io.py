@@ -11,9 +11,9 @@ from relevo.daemon.vrrp.ipc_messages import PeerAvailable
 from relevo.host.files.secret_files import Key
 from relevo.model import Configuration, GlobalDefs, VrrpInstance
 from relevo.model.configuration import Directors
+from relevo.node.cluster.peer_table import PeerTable
+from relevo.node.cluster.section_digests import SectionDigests
 from relevo.node.vrrp.inputs import HelloReceived
-from relevo.node.vrrp.peer_table import PeerTable
-from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.observe.cluster_snapshot import members
 from relevo.wire.cluster.hello import Hello
 

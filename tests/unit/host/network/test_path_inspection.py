@@ -5,9 +5,9 @@ from contextlib import closing
 
 import pytest
 
+from relevo.firewall.packet_path import SynTreatment, treatment_of_syn
+from relevo.firewall.ruleset import Ruleset
 from relevo.host.network.discarded_packets import DiscardedPackets
-from relevo.host.network.firewall import Ruleset
-from relevo.host.network.firewall_path import SynTreatment, treatment_of_syn
 from relevo.host.network.route_lookup import is_unresolved, mac_of_next_hop, resolve, route_to
 from relevo.host.sockets import raw_tcp
 from relevo.host.sockets.socket_filter import accept_handshakes, accept_port_pairs, accept_sequence_prefix, port_pair_bit

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.daemon.config import list_references
+from relevo.daemon.host_checks import list_references
 from relevo.errors import HostError
 from relevo.host.processes import script_security
 from relevo.host.processes.run_command import run_for_output

@@ -12,8 +12,8 @@ from relevo.model.reason import ReasonKind
 from relevo.node.balancer.inputs import RestoredState, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import derived_problems
-from relevo.observe.reload_impact.checks import changed_checks, trial_impact
-from relevo.observe.reload_impact.failures import PredictedFailures
+from relevo.reload.impact.checks import changed_checks, trial_impact
+from relevo.reload.impact.failures import PredictedFailures
 from tests.sim.service_host import ServiceHost
 from tests.unit.config.compile_shortcuts import compiled
 from tests.unit.node.balancer.scenario import NAME

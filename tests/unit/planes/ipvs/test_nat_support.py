@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.config import compile_text
+from relevo.firewall.snat_rules import SnatRules
 from relevo.host.network import conntrack, original_settings
-from relevo.host.network.snat_rules import SnatRules
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import (

@@ -15,9 +15,9 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from relevo.firewall.snat_rules import SnatRules
 from relevo.host.network import conntrack
 from relevo.host.network.original_settings import OriginalSettings
-from relevo.host.network.snat_rules import SnatRules
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.service_table import ServerEntry

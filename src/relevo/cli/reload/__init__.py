@@ -1,0 +1,1 @@
+"""``relevo plan`` and ``relevo reload``, with the copies on the peers."""

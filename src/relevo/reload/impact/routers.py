@@ -1,0 +1,79 @@
+"""The impact of a change to a VRRP instance: which node holds the VIPs afterwards, and whether connections survive."""
+
+from __future__ import annotations
+
+from relevo.model import VrrpInstance
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload import Consequence, Impact
+from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.observe.snapshot import InstanceSnapshot
+from relevo.reload.impact.change import Change, ReloadContext, Rule, always, no_impact
+
+
+def must_match(keyword: str) -> Rule:
+    """Return the rule for a setting that must match on all nodes. The configuration of peers is not known here."""
+    return always(Impact.NOT_KNOWN, ReasonKind.MUST_AGREE, keyword)
+
+
+def interval(change: Change, context: ReloadContext) -> list[Consequence]:
+    """Assess ``advert_int``. VRRPv3 backups adopt the master's interval (RFC 9568 §6.1); VRRPv2 drops mismatched adverts."""
+    rule = must_match("advert_int") if change.enclosing(VrrpInstance).version == 2 else no_impact
+    return list(rule(change, context))
+
+
+def added_or_removed(change: Change, _: ReloadContext) -> list[Consequence]:
+    """Assess an added or removed instance. The reload's operations show the effect on local addresses."""
+    return change.impact(Impact.NOT_KNOWN, ReasonKind.NEW_ROUTER if change.before is None else ReasonKind.INSTANCE_REMOVED)
+
+
+def tracked(change: Change, context: ReloadContext) -> list[Consequence]:
+    """Assess a change to trackers, which have no result before the reload."""
+    return change.impact(Impact.NOT_KNOWN, ReasonKind.TRACKER_DECIDES, _connections(context))
+
+
+def election(change: Change, context: ReloadContext) -> list[Consequence]:
+    """Assess a priority or preemption setting against the priorities that this node has received."""
+    instance = change.enclosing(VrrpInstance)
+    running = context.instances.get(instance.name)
+    if running is not None and running.state == "MASTER":
+        return _as_master(change, context, running, _effective(instance, running))
+    if running is not None and running.state == "BACKUP" and running.master_address:
+        return _as_backup(change, context, running, _effective(instance, running))
+    return change.impact(Impact.NOT_KNOWN, ReasonKind.MAY_MOVE, _connections(context))
+
+
+def _effective(instance: VrrpInstance, running: InstanceSnapshot) -> int:
+    if instance.priority == PRIORITY_OWNER:
+        return PRIORITY_OWNER
+    if running.is_last_resort:
+        return running.priority
+    return max(1, min(PRIORITY_OWNER - 1, instance.priority + sum(tracker.contribution for tracker in running.trackers)))
+
+
+def _as_master(change: Change, context: ReloadContext, running: InstanceSnapshot, priority: int) -> list[Consequence]:
+    if priority >= running.priority:
+        return change.impact(Impact.HARMLESS, ReasonKind.STAYS_MASTER)
+    # Backups send no adverts (RFC 9568 §6.4.2), so a master knows only the priority of the node that it preempted.
+    match running.why:
+        case Reason(ReasonKind.MASTER_LOWER, (str(other), str(known_priority))) if priority < int(known_priority):
+            return change.impact(Impact.HAPPENS, ReasonKind.FALLS_BELOW, other, known_priority, _connections(context))
+    return change.impact(Impact.NOT_KNOWN, ReasonKind.MAY_FALL_BELOW, str(priority), _connections(context))
+
+
+def _as_backup(change: Change, context: ReloadContext, running: InstanceSnapshot, priority: int) -> list[Consequence]:
+    instance = change.enclosing(VrrpInstance)
+    master = running.master_address, str(running.master_priority)
+    if priority < running.master_priority or not (instance.preempt or priority == PRIORITY_OWNER):
+        return change.impact(Impact.HARMLESS, ReasonKind.STAYS_BACKUP, *master)
+    # A sync group moves as a whole, a tie is decided by IP address, and a planned failover blocks preemption until undone.
+    grouped = any(instance.name in group.members for group in context.new.sync_groups)
+    handed_over = isinstance(running.why, Reason) and running.why.kind == ReasonKind.HANDED_OVER
+    if grouped or handed_over or running.waiting or priority == running.master_priority:
+        return change.impact(Impact.NOT_KNOWN, ReasonKind.MAY_RISE_ABOVE, *master, _connections(context))
+    return change.impact(Impact.HAPPENS, ReasonKind.RISES_ABOVE, *master, _connections(context))
+
+
+def _connections(context: ReloadContext) -> Reason:
+    """Return the effect of a failover on open connections. Proxy connections are local sockets, so they never survive."""
+    synchronised = context.new.global_defs.lvs_sync_daemon is not None and context.plane != "proxy"
+    return Reason(ReasonKind.SYNCED_SURVIVE if synchronised and context.new.virtual_servers else ReasonKind.CONNECTIONS_END)

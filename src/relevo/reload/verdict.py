@@ -1,0 +1,255 @@
+"""Compares the snapshots after a verified reload with the one before it, and decides whether the change works.
+
+Only what worked before the reload and is still configured can fail, and the checks that the reload has changed. A result that
+is unknown is never a success: it is pending, and fails after a time limit.
+
+The clients are judged by the problems and rates of the balancer's history (``node.balancer.clients``), which begins a new period
+after the reload. The health status tolerates denied and limited clients, because it cannot know whether they are wanted. Here,
+the rates before the reload show that they were served.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from relevo.fsm.tracker_weights import tracker_effect
+from relevo.model import Configuration, Tracked, TrackerKind
+from relevo.model.checks import DatabaseCheck
+from relevo.model.problem_kinds import Kind
+from relevo.model.reason import SENTENCES
+from relevo.model.tracker_kinds import DECLARED_BY
+from relevo.node.vrrp.tracker_values import SourceKey
+from relevo.observe.snapshot import ServiceSnapshot, Snapshot, TrafficRates
+from relevo.reload.impact.checks import ChangedCheck, changed_checks
+from relevo.reload.impact.failures import ServersOutOfService, WorkingServices, is_working, servers_by_name
+from relevo.reload.reload_phases import Symbol
+
+BACKUP_WATCH_S: Final = 2.0
+"""Seconds for which a node without clients is watched."""
+ACTIVE_WATCH_S: Final = 8.0
+"""Seconds for which a node with clients is watched. A failed handshake is counted only after its timeout."""
+EXTENDED_WATCH_S: Final = 25.0
+"""Seconds for which it is watched if the success of some clients has fallen slightly, or is not measured yet.
+
+If one server fails, the rate alone decides nothing. The problem ``handshakes_failing`` does, after up to four intervals of 5 s.
+"""
+PENDING_LIMIT_S: Final = 60.0
+"""Seconds after which a missing result is a failure."""
+SETTLING_LIMIT_S: Final = 30.0
+"""Seconds after a reload from which a problem of the clients is no longer attributed to the configuration before it."""
+MIN_ATTEMPTS: Final = 3
+"""Fewer attempts than this show nothing about a service."""
+FAILED_SHARE: Final = 0.5
+"""A service has stopped working if less than this share of its earlier successes remains."""
+DECLINING_SHARE: Final = 0.95
+_ACCESS_DROPS: Final = ("drop_denied", "drop_source_rate", "drop_source_open")
+_CLIENT_PROBLEMS: Final = (Kind.CLIENTS_NOT_SERVED, Kind.CLIENTS_REFUSED, Kind.HANDSHAKES_FAILING)
+
+
+class PhaseResult(NamedTuple):
+    symbol: Symbol
+    reason: str = ""
+
+
+def receives_clients(snapshot: Snapshot) -> bool:
+    instances = snapshot.vrrp.instances
+    if not instances or any(route.announced for route in snapshot.bgp.routes):
+        return True
+    return any(instance.state == "MASTER" for instance in instances)
+
+
+def is_settling(snapshot: Snapshot) -> bool:
+    """Whether the rates or problems may still be those of the configuration before the last reload or rollback.
+
+    Such a snapshot is no baseline. After the rollback of a mistake, it shows a service that is already failing, so the same
+    mistake would seem to change nothing, and would be confirmed.
+    """
+    if snapshot.reloaded_at <= snapshot.started_at or not snapshot.balancer.services or not receives_clients(snapshot):
+        return False
+    has_problem = any(problem.kind in _CLIENT_PROBLEMS for problem in snapshot.raised_problems)
+    return snapshot.taken_at - snapshot.reloaded_at < (SETTLING_LIMIT_S if has_problem else ACTIVE_WATCH_S)
+
+
+class ReloadWatch:
+    """``before`` is the state with the ``previous`` configuration. ``now`` is the time at which ``new`` was applied.
+
+    ``changes_access`` is true if the reload changes a prefix list or a per-source limit.
+    """
+
+    def __init__(
+        self, before: Snapshot, previous: Configuration, new: Configuration, now: float, *, changes_access: bool
+    ) -> None:
+        out_of_service = ServersOutOfService(before)
+        changed = changed_checks(previous, new, other_tls_files=False)
+        self._changed = [each for each in changed if not out_of_service.includes((each.service.name, each.server.endpoint))]
+        self._earlier_values = _values_of_changed_trackers(before, previous, new)
+        self._working = WorkingServices(before)
+        self._faulty = {instance.name for instance in before.vrrp.instances if instance.state == "FAULT"}
+        self._before = {service.key: service for service in before.balancer.services if is_working(service)}
+        self._troubled = {problem.subject for problem in before.raised_problems}
+        self._obstructed = set(before.host.obstacles)
+        # These drops are not counted by service, so they are evidence only against a change that can cause them.
+        self._access_drops = _access_drops(before) if changes_access else None
+        self.caveat = ""
+        """What the last verdict could not verify."""
+        self._applied_at = self._decided_at = now
+        self._active_since = now if receives_clients(before) else None
+
+    def accept_failed_trials(self) -> None:
+        """Judge only the services, the clients and the instances, because the operator expects a changed check to fail."""
+        self._changed = []
+        self._earlier_values = {}
+
+    def judge(self, snapshot: Snapshot, now: float) -> PhaseResult:
+        findings = list(self._findings(snapshot, now))
+        for finding in findings:
+            if finding.symbol is Symbol.FAILED:
+                return finding
+        if findings:
+            if now - self._decided_at < PENDING_LIMIT_S:
+                return PhaseResult(Symbol.PENDING)
+            return PhaseResult(Symbol.FAILED, f"{findings[0].reason} after {PENDING_LIMIT_S:g} s")
+        self._decided_at = now
+        self.caveat = "; ".join(self._caveats(snapshot))
+        if self._active_since is None and receives_clients(snapshot):
+            self._active_since = now
+        if self._active_since is None:
+            ends = self._applied_at + BACKUP_WATCH_S
+        elif any(_may_be_failing(before, after) for before, after in self._pairs(snapshot)):
+            ends = self._active_since + EXTENDED_WATCH_S
+        else:
+            ends = self._active_since + ACTIVE_WATCH_S
+        return PhaseResult(Symbol.PASSED if now >= ends else Symbol.PENDING)
+
+    def _caveats(self, snapshot: Snapshot) -> Iterator[str]:
+        """A new service whose port is closed harms no working one, and the operator may open the port afterwards."""
+        if unmeasured := [after.name for before, after in self._pairs(snapshot) if _is_no_longer_measured(before, after)]:
+            yield f"the success of the clients of {', '.join(unmeasured)} is no longer measured"
+        if name := next((name for name in snapshot.host.obstacles if name not in self._obstructed), None):
+            yield f"{name} cannot serve remote clients: {snapshot.host.obstacles[name]}"
+
+    def _findings(self, snapshot: Snapshot, now: float) -> Iterator[PhaseResult]:
+        if missing := snapshot.missing_reason("vrrp", "balancer"):
+            yield PhaseResult(Symbol.PENDING, missing)
+            return
+        yield from self._changed_checks(snapshot)
+        yield from self._instances(snapshot, now)
+        yield from self._changed_trackers(snapshot)
+        undiscovered = {source.service for source in snapshot.sources if source.changed_at is None and not source.problem}
+        for service in snapshot.balancer.services:
+            if is_working(service) or not self._working.includes(service.name, [service.key]):
+                continue
+            if service.name in undiscovered:
+                yield PhaseResult(Symbol.PENDING, f"{service.name} is waiting for its discovery source")
+            else:
+                yield _stopped_service(service)
+        for failure in self._client_failures(snapshot, now):
+            yield PhaseResult(Symbol.FAILED, failure)
+
+    def _client_failures(self, snapshot: Snapshot, now: float) -> Iterator[str]:
+        for problem in snapshot.raised_problems:
+            if problem.kind in _CLIENT_PROBLEMS and problem.subject not in self._troubled:
+                yield f"{problem.subject} {SENTENCES[problem.kind]}: {problem.reason}"
+        drops = 0 if self._access_drops is None else max(0, _access_drops(snapshot) - self._access_drops)
+        for before, after in self._pairs(snapshot):
+            if (after.recent_attempts or 0) >= MIN_ATTEMPTS and _remaining_share(before, after) < FAILED_SHARE:
+                yield f"the success rate of {after.name} has fallen from {before.success_rate:.0%} to {after.success_rate:.0%}"
+            elif _rejects_most(before.rates, after.rates, drops, now - self._applied_at):
+                yield f"{after.name} refuses, denies or limits most of its clients"
+
+    def _pairs(self, snapshot: Snapshot) -> Iterator[tuple[ServiceSnapshot, ServiceSnapshot]]:
+        for after in snapshot.balancer.services:
+            if before := self._before.get(after.key):
+                yield before, after
+
+    def _changed_checks(self, snapshot: Snapshot) -> Iterator[PhaseResult]:
+        """The first failure counts, so that the rollback precedes the retries that would remove the server."""
+        servers = servers_by_name(snapshot)
+        for changed in self._changed:
+            server = servers.get((changed.service.name, changed.server.endpoint))
+            if server is None or server.is_disabled:  # discovery or an operator has removed it since
+                continue
+            check = server.checks[changed.server.checks.index(changed.check)]
+            subject = f"{server.endpoint} of {changed.service.label}"
+            if check.awaited:
+                yield PhaseResult(Symbol.PENDING, f"{check.kind} of {subject} has no result")
+            elif check.cannot_run or (check.failures and not _selects_role(changed)):
+                yield PhaseResult(Symbol.FAILED, f"{subject} fails {check.kind}: {check.last_result}")
+            elif check.failures and check.up:
+                yield PhaseResult(Symbol.PENDING, f"{check.kind} of {subject} is being retried")
+
+    def _instances(self, snapshot: Snapshot, now: float) -> Iterator[PhaseResult]:
+        for instance in snapshot.vrrp.instances:
+            if instance.name in self._faulty:
+                continue
+            if any(tracker.kind == "script" and tracker.value is None for tracker in instance.trackers):
+                yield PhaseResult(Symbol.PENDING, f"a script of {instance.name} has no result")
+            elif instance.state == "FAULT" and not instance.is_standby:
+                is_settled = now - self._applied_at >= BACKUP_WATCH_S  # a new interface or BFD session needs time to come up
+                reason = f"{instance.name} is in FAULT state: {instance.reason}"
+                yield PhaseResult(Symbol.FAILED if is_settled else Symbol.PENDING, reason)
+
+    def _changed_trackers(self, snapshot: Snapshot) -> Iterator[PhaseResult]:
+        for instance in snapshot.vrrp.instances:
+            for tracker in instance.trackers:
+                line = Tracked(TrackerKind(tracker.kind), tracker.name, tracker.weight, tracker.reverse)
+                earlier = self._earlier_values.get((line.kind, line.name))
+                has_worked = earlier is not None and not tracker_effect(line, earlier).is_adverse
+                if has_worked and tracker_effect(line, tracker.value).is_adverse:
+                    subject = f"{DECLARED_BY[line.kind]} {line.name} of {instance.name}"
+                    yield PhaseResult(Symbol.FAILED, f"{subject} worked before the change, and now fails")
+
+
+def _values_of_changed_trackers(before: Snapshot, previous: Configuration, new: Configuration) -> dict[SourceKey, int | None]:
+    old, declared = previous.trackers, new.trackers
+    changed = {(TrackerKind.SCRIPT, each.name) for each in declared.scripts if each not in old.scripts}
+    changed |= {(TrackerKind.FILE, each.name) for each in declared.files if each not in old.files}
+    changed |= {(TrackerKind.PROCESS, each.name) for each in declared.processes if each not in old.processes}
+    trackers = (tracker for instance in before.vrrp.instances for tracker in instance.trackers)
+    values = {(TrackerKind(tracker.kind), tracker.name): tracker.value for tracker in trackers}
+    return {key: value for key, value in values.items() if key in changed}
+
+
+def _remaining_share(before: ServiceSnapshot, after: ServiceSnapshot) -> float:
+    """Return the success rate as a share of the earlier one; 1 if they cannot be compared."""
+    if not before.success_rate or after.success_rate is None:
+        return 1.0
+    return after.success_rate / before.success_rate
+
+
+def _is_no_longer_measured(before: ServiceSnapshot, after: ServiceSnapshot) -> bool:
+    """For example, the replies of a UDP service bypass the node after a change from NAT to DR."""
+    return bool(before.recent_attempts) and after.recent_attempts is None
+
+
+def _may_be_failing(before: ServiceSnapshot, after: ServiceSnapshot) -> bool:
+    """The rates are unknown for a while if the reload has restarted the counters."""
+    is_unknown = after.rates is None and before.rates is not None and before.rates.connections > 0
+    return is_unknown or _remaining_share(before, after) < DECLINING_SHARE
+
+
+def _rejects_most(before: TrafficRates | None, after: TrafficRates | None, drops: int, elapsed_s: float) -> bool:
+    if before is None or after is None:
+        return False
+    expected = before.connections * elapsed_s
+    rejected = drops + ((after.refused or 0.0) - (before.refused or 0.0)) * elapsed_s
+    return min(expected, rejected) >= MIN_ATTEMPTS and after.connections < FAILED_SHARE * before.connections
+
+
+def _access_drops(snapshot: Snapshot) -> int:
+    return sum(snapshot.balancer.packets.get(reason, 0) for reason in _ACCESS_DROPS)
+
+
+def _selects_role(changed: ChangedCheck) -> bool:
+    """Whether a check is meant to fail on some servers. The state of its service then decides."""
+    if changed.service.single_writer or changed.server.backup_block is not None:
+        return True
+    return isinstance(changed.check, DatabaseCheck) and bool(changed.check.role)
+
+
+def _stopped_service(service: ServiceSnapshot) -> PhaseResult:
+    if any(check.awaited for server in service.servers for check in server.checks):
+        return PhaseResult(Symbol.PENDING, f"{service.name} is waiting for its health checks")
+    cause = SENTENCES.get(service.critical_problem, "has no real server in service")
+    return PhaseResult(Symbol.FAILED, f"{service.name} {cause}")

@@ -1,0 +1,130 @@
+"""``relevo plan``, ``reload`` and ``events`` against a daemon: the planned operations are applied and logged."""
+
+from __future__ import annotations
+
+import json
+import threading
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from relevo.api import schema
+from relevo.cli import events, status
+from relevo.cli.reload import command as reload
+from relevo.cli.reload import plan
+from relevo.host.files.run_dir import SOCKET_NAME
+from relevo.host.sockets.unix_socket import private_listener
+from relevo.model.problem_kinds import Kind
+from relevo.web.i18n import translate_message
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, following, relevo, service
+
+__all__ = ["events", "plan", "reload", "status"]  # they run in forks
+
+
+def test_plan_changes_nothing_and_matches_the_reload(
+    running: RunningDaemon, served_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(running.directory)
+    assert running.relevo("reload") == (0, "", "nothing to do\n")
+    Path("next").write_text(service(served_port, FIRST, check=""))
+    planned = running.relevo("plan", "next")
+    changes, operations, meaning = planned.out.split("\n\n")
+    assert (planned.status, SECOND in changes, SECOND in operations, FIRST in planned.out) == (0, True, True, False)
+    assert meaning.startswith("Client impact:") and SECOND in meaning
+    assert json.loads(running.relevo("plan", "-j").out)["steps"] == []
+    Path("next").replace(running.file)
+    summary = f"Reloaded: {planned.err.partition('.')[0]}. Clients are affected.\n"
+    assert running.relevo("reload") == (0, f"{changes}\n\n{operations}\n", summary)
+    assert json.loads(running.relevo("reload", "-j").out)["steps"] == []
+    running.file.unlink()
+    for command in ("plan", "reload"):
+        refused = running.relevo(command)
+        assert (refused.status, refused.out, str(running.file) in refused.err) == (1, "", True)
+
+
+def test_plan_and_reload_print_keywords_and_json_keeps_field_names(running: RunningDaemon, served_port: int) -> None:
+    running.reload(text := service(served_port, FIRST))
+    running.wait_for(lambda snapshot: snapshot.balancer.services[0].up)
+    running.file.write_text(
+        text.replace("delay_loop 0.05", "delay_loop 0.07").replace("TCP_CHECK {", "uthreshold 8\nTCP_CHECK {")
+    )
+    as_json = running.relevo("plan", "-j").out
+    for printed in running.relevo("plan").out, running.relevo("reload").out:
+        for field, keyword in ("delay_loop_s", "delay_loop"), ("upper_threshold", "uthreshold"):
+            assert (f" {keyword}: " in printed, f": {keyword} " in printed) == (True, True), printed
+            assert (field in printed, field in as_json) == (False, True)
+
+
+def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: RunningDaemon, served_port: int) -> None:
+    def kinds() -> list[str]:
+        return [problem.kind for problem in running.request(schema.Status()).raised_problems]
+
+    assert "no previous configuration" in running.relevo("reload", "--rollback").err
+    running.file.write_text(bad := service(served_port, FIRST, check="") + "virtual_servr {\n}\n")
+    assert "virtual_servr" in running.relevo("reload", "--force").err
+    planned, back = running.relevo("plan", "--rollback"), running.relevo("reload", "--rollback")
+    assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
+    assert (running.file.read_text(), Kind.ROLLED_BACK in kinds()) == (bad, True)
+    assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
+    *_, done = (event for event in running.request(schema.Events()).events if event.kind == "reload")
+    assert translate_message(done.why or done.reason, "es").startswith("cambios: ")
+    assert f"real_servers {SECOND}:{served_port}" in done.reason
+    assert running.relevo("reload", "--rollback").out == ""
+    assert f"delete server {SECOND}" in running.relevo("reload", "--force").out
+    assert Kind.ROLLED_BACK not in kinds()
+
+
+def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running: RunningDaemon) -> None:
+    def kinds(*options: object) -> list[str]:
+        return [json.loads(line)["kind"] for line in running.relevo("events", "-j", *options).out.splitlines()]
+
+    running.request(schema.Reload())
+    assert (kinds()[0], kinds("-n", 2), kinds("-k", "reload"), kinds("nonesuch")) == (
+        "daemon",
+        ["reload", "request"],
+        ["reload"],
+        [],
+    )
+    assert (kinds("--since", "1h"), kinds("--until", "1h")) == (kinds(), [])
+    assert running.relevo("events", "--since", "soon").status == running.relevo("events", "-f", "--until", "1h").status == 2
+    with following("events", "-f", "-n", 1, "--run-dir", running.run_dir) as lines:
+        wait_until(lines, 30)
+        running.request(schema.Reload())
+        wait_until(lambda: len(lines()) == 3, 30)
+        assert [line.split()[2] for line in lines()] == ["request", "reload", "request"]
+
+
+def test_plan_that_ends_an_outage_reports_client_impact(running: RunningDaemon, served_port: int) -> None:
+    def plans(text: str, meaning: str) -> bool:
+        down = running.wait_for(lambda snapshot: not snapshot.balancer.services[0].up)
+        assert down.balancer.services[0].critical_problem == "service_down"
+        running.file.write_text(text)
+        planned = running.relevo("plan")
+        return meaning in planned.out and planned.err.endswith(". Clients would be affected.\n")
+
+    good = service(served_port, FIRST, SECOND)  # nothing listens on the second address
+    running.reload(good.replace("rr\n", "rr\nquorum 2\n"))
+    assert plans(good, "quorum is regained")
+    running.reload(good.replace("retry 0", "retry 0\nconnect_port 1", 1))
+    assert plans(good, "currently down and may return to service")
+
+
+def test_reload_that_times_out_exits_7_but_one_that_is_not_sent_exits_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(schema, "LONG_TIMEOUT_S", 0.05)
+    with private_listener(tmp_path / SOCKET_NAME):
+        timed_out = relevo("reload", "--run-dir", tmp_path)
+    assert (timed_out.status, "timed out; the reload may still take effect" in timed_out.err) == (7, True)
+    assert relevo("reload", "--run-dir", tmp_path).status == 1
+
+
+def test_reload_exits_7_if_the_daemon_closes_the_connection_after_the_request(tmp_path: Path) -> None:
+    def read_request() -> None:
+        with listener.accept()[0] as connection, connection.makefile() as requests:
+            requests.readline()
+
+    with private_listener(tmp_path / SOCKET_NAME) as listener:
+        listener.setblocking(True)
+        threading.Thread(target=read_request, daemon=True).start()
+        assert CliRunner().invoke(reload.reload, ["--run-dir", str(tmp_path)]).exit_code == 7
