@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, TrackerKind
 from relevo.model.routes import Route, Rule
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, RemoveAddress
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.inputs import Configure, InterfaceAddress, Observation, PlaneReady
@@ -235,7 +235,7 @@ class Run:
 
     def crash_worker(self) -> None:
         """Kill the VRRP process. The supervisor passes the instances that were master to its replacement."""
-        masters = frozenset(name for name, router in self.director.routers.items() if router.machine.state is State.MASTER)
+        masters = frozenset(name for name, router in self.director.routers.items() if router.machine.state is VrrpState.MASTER)
         self.host.events.clear()
         self.host.log.clear()
         self.host.crash()

@@ -3,8 +3,8 @@
 import pytest
 
 from relevo.config import compile_text
-from relevo.fsm.vrrp import State
 from relevo.model import TrackerKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.inputs import InterfaceAddress, Observation
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
@@ -42,7 +42,7 @@ class Nodes:
         for number, result in results.items():
             self.hosts[number].observe_source(Observation(TrackerKind.SCRIPT, result, "chk"))
         self.simulation.run(self.simulation.now + then_s)
-        return [number for number, machine in self._machines() if machine.state is State.MASTER]
+        return [number for number, machine in self._machines() if machine.state is VrrpState.MASTER]
 
     def takeovers(self) -> int:
         return sum(machine.counters.became_master for _, machine in self._machines()) - 1

@@ -9,8 +9,8 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
 from relevo.model.reason import ReasonKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed
 from tests.recordings import decisions, segments
@@ -291,7 +291,7 @@ def test_full_partition_follows_no_quorum_policy(priorities, more, cut, serves):
     assert cluster.run(8.0) == serves
     if len(serves) == 1:
         assert cluster.two_s <= 0.15
-        assert cluster.hosts[cut].engine.routers["V"].machine.state is State.FAULT
+        assert cluster.hosts[cut].engine.routers["V"].machine.state is VrrpState.FAULT
     cluster.lan.cut = set()
     assert cluster.run(6.0) == "a"
 

@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from relevo.config import Severity, compile_text
 from relevo.fsm.base import Rule
-from relevo.fsm.vrrp import State, Symbol, VrrpMachine, machine
+from relevo.fsm.vrrp import Symbol, VrrpMachine, machine
 from relevo.fsm.vrrp.actions import Actions
 from relevo.fsm.vrrp.address_defence import AddressDefence
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp import engine
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.sim import lan
@@ -178,31 +179,31 @@ def test_outage_duration_for_each_fault_of_master(fault, none_s, two_s):
 
 
 def replace_transition(monkeypatch, state, symbol, action=lambda self, event, now: []):
-    monkeypatch.setitem(VrrpMachine.TRANSITIONS, (state, symbol), Rule(action, tuple(State)))
+    monkeypatch.setitem(VrrpMachine.TRANSITIONS, (state, symbol), Rule(action, tuple(VrrpState)))
 
 
 def test_resumed_master_updates_arp_caches_after_new_master_crashed(monkeypatch):
     events = Event(10.0, Fault.PAUSE, "a", 60.0), Event(30.0, Fault.CRASH, "b", 600.0)
     assert run_on_pair(*events).violation is None
-    replace_transition(monkeypatch, State.MASTER, Symbol.STALL)
+    replace_transition(monkeypatch, VrrpState.MASTER, Symbol.STALL)
     assert run_on_pair(*events).violation.invariant is Invariant.NEIGHBOURS
 
 
 def backup_mistakes_own_pause_for_master_failure(monkeypatch):
-    replace_transition(monkeypatch, State.BACKUP, Symbol.STALL)
+    replace_transition(monkeypatch, VrrpState.BACKUP, Symbol.STALL)
 
 
 def master_ignores_group_step_down(monkeypatch):
-    replace_transition(monkeypatch, State.MASTER, Symbol.GROUP_BACKUP)
+    replace_transition(monkeypatch, VrrpState.MASTER, Symbol.GROUP_BACKUP)
 
 
 def recovered_backup_waits_twice(monkeypatch):
     def recover(self, _, now):
-        effects = Actions._enter(self, State.BACKUP, now, Reason(ReasonKind.RECOVERED))
+        effects = Actions._enter(self, VrrpState.BACKUP, now, Reason(ReasonKind.RECOVERED))
         self._await_master(now + self.master_down_s())
         return effects
 
-    replace_transition(monkeypatch, State.FAULT, Symbol.RECOVER, recover)
+    replace_transition(monkeypatch, VrrpState.FAULT, Symbol.RECOVER, recover)
 
 
 def masters_of_equal_priority_both_stay(monkeypatch):
@@ -210,7 +211,7 @@ def masters_of_equal_priority_both_stay(monkeypatch):
 
 
 def failback_is_ignored(monkeypatch):
-    replace_transition(monkeypatch, State.BACKUP, Symbol.ALLOW_PREEMPTION)
+    replace_transition(monkeypatch, VrrpState.BACKUP, Symbol.ALLOW_PREEMPTION)
 
 
 def scripts_run_before_vips_are_removed(monkeypatch):

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.fsm.vrrp import State
 from relevo.model import Authentication, AuthenticationType, Configuration, VirtualAddress
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import InstanceContested
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.lan import LATENCY_S
@@ -58,7 +58,7 @@ def test_graceful_stop_fails_over_after_skew_time():
 def test_link_failure_fails_over_after_master_down_time():
     cluster = started((150, 100)).run(10.0)
     cluster.at(10.2, 0, "down")
-    assert cluster.run(10.3).state(0) is State.FAULT
+    assert cluster.run(10.3).state(0) is VrrpState.FAULT
     assert cluster.run(13.9).masters() == [1]
     assert cluster.vip_holders() == [cluster.hosts[1]]
 
@@ -69,7 +69,7 @@ def test_vip_is_always_on_a_node_during_graceful_stop():
     for step in range(1, 2000):
         cluster.run(10.2 + step / 1000)
         assert cluster.vip_holders()
-    assert [cluster.state(0), cluster.state(1)] == [State.INIT, State.MASTER]
+    assert [cluster.state(0), cluster.state(1)] == [VrrpState.INIT, VrrpState.MASTER]
 
 
 @pytest.mark.parametrize("version", [2, 3])
@@ -77,9 +77,9 @@ def test_arp_from_leaving_master_is_not_an_address_conflict(version):
     cluster = started((150, 100), version=version).run(10.0)
     leaving, new_master = cluster.hosts
     cluster.at(10.2, 0, "stop")
-    while cluster.state(1) is not State.MASTER:
+    while cluster.state(1) is not VrrpState.MASTER:
         cluster.run(cluster.simulation.now + 0.001)
-    assert cluster.state(0) is State.LEAVING
+    assert cluster.state(0) is VrrpState.LEAVING
     cluster.simulation.announce(leaving, "lan", VIP.address)  # as the ARP requests of its kernel do
     cluster.run(20.0)
     assert not [event for event in new_master.events if isinstance(event, InstanceContested)]

@@ -1,7 +1,7 @@
 """A simulated cluster with one virtual router on one segment."""
 
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VirtualAddress, VrrpInstance
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
@@ -41,7 +41,7 @@ class Cluster:
     def run(self, until):
         while (time := self.simulation.next_event()) <= until:
             self.simulation.run(max(time, self.simulation.now))
-            eligible = frozenset(n for n in range(len(self.hosts)) if self.state(n) in (State.BACKUP, State.MASTER))
+            eligible = frozenset(n for n in range(len(self.hosts)) if self.state(n) in (VrrpState.BACKUP, VrrpState.MASTER))
             self.samples.append((self.simulation.now, len(self.masters()), (eligible, self._recoveries)))
         self.simulation.run(until)
         return self
@@ -55,7 +55,7 @@ class Cluster:
         return None if machine is None else machine.state
 
     def masters(self):
-        return [number for number in range(len(self.hosts)) if self.state(number) is State.MASTER]
+        return [number for number in range(len(self.hosts)) if self.state(number) is VrrpState.MASTER]
 
     def vip_holders(self):
         """Return the running nodes that have the VIP on their interface."""

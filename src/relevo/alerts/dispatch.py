@@ -37,6 +37,7 @@ from relevo.model import Configuration, Mail, RealServer, VirtualServer, VrrpIns
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.services import QuorumBlock
 from relevo.model.subject import Owners, Subject, SubjectKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import (
     GroupChanged,
@@ -176,11 +177,14 @@ class Dispatcher:
         for state in ("BACKUP", "MASTER"):  # both become FAULT after a failure
             for instance in self._configuration.vrrp_instances:
                 name = instance.name
-                if Subject(SubjectKind.INSTANCE, name) in changed and self._targets.get((INSTANCE, name)) in (state, "MASTER"):
+                if Subject(SubjectKind.INSTANCE, name) in changed and self._targets.get((INSTANCE, name)) in (
+                    state,
+                    VrrpState.MASTER,
+                ):
                     self._notify_instance(name, state, self._faults.priority(instance))
             for group in self._configuration.sync_groups:
                 name = group.name
-                if Subject(SubjectKind.GROUP, name) in changed and self._targets.get((GROUP, name)) in (state, "MASTER"):
+                if Subject(SubjectKind.GROUP, name) in changed and self._targets.get((GROUP, name)) in (state, VrrpState.MASTER):
                     self._notify_group(name, state)
 
     def _notify_instance(self, name: str, state: str, priority: int) -> None:
@@ -231,7 +235,7 @@ class Dispatcher:
             self._notify(group.notify, GROUP, name, state, GROUP_PRIORITY)
 
     def _is_mailed(self, state: str) -> bool:
-        return not (state == "FAULT" and self._configuration.global_defs.no_email_faults)
+        return not (state == VrrpState.FAULT and self._configuration.global_defs.no_email_faults)
 
     def _notify(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
         """Write a transition to the FIFOs, then run the script for the new state, then the general ``notify`` script."""
@@ -388,7 +392,7 @@ def _update(states: dict[tuple[str, str], str], key: tuple[str, str], state: str
 
 
 def _with_failed_service(state: str) -> str:
-    return "FAULT" if state in ("MASTER", "BACKUP") else state
+    return "FAULT" if state in (VrrpState.MASTER, VrrpState.BACKUP) else state
 
 
 def _reported_state(instance: VrrpInstance, state: str) -> str:

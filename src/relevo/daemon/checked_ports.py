@@ -19,6 +19,7 @@ from relevo.firewall.service_connections import REMOTE_CLIENTS, ServiceConnectio
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.network.listening_ports import listening_endpoints
 from relevo.model import Configuration, Endpoint, ServiceKey
+from relevo.model.plane_name import PlaneName
 from relevo.model.readiness import MAX_CHECKED_PORTS, CheckedPort, CheckedPortsChanged
 from relevo.wire.firewall.evaluate import Outcome
 
@@ -69,7 +70,7 @@ class CheckedPorts(Component):
 
 def evaluate_ports(configuration: Configuration) -> Iterator[CheckedPort]:
     """Raise ``OSError`` or ``HostError`` if the firewall or the addresses cannot be read."""
-    host = ServiceConnections(configuration, "proxy")  # the clients of that data plane also connect to a local socket
+    host = ServiceConnections(configuration, PlaneName.PROXY)  # the clients of that data plane also connect to a local socket
     for key in list(configuration.checked_ports())[:MAX_CHECKED_PORTS]:
         vip = key.endpoint.address
         has_vip = vip in host.local_addresses

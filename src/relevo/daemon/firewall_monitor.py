@@ -27,6 +27,7 @@ from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.network.listening_ports import has_listener
 from relevo.model import Configuration, Forwarding, ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, forwarding_sysctl, is_active
+from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.readiness import HostReadiness
 from relevo.model.reason import Reason, ReasonKind
@@ -89,7 +90,9 @@ class FirewallMonitor(Component):
         for conflict in self._conflicts:
             if conflict.effect is Effect.DROPPED and conflict.key == result.service and result.server in conflict.endpoints:
                 return replace(result, status=PathStatus.FAILED, reason=Reason(ReasonKind.REPLIES_DROPPED))
-        needs_forwarding = self.daemon.plane.name == "ipvs" and target.is_active and target.server.forwarding in TRANSLATING
+        needs_forwarding = (
+            self.daemon.plane.name == PlaneName.IPVS and target.is_active and target.server.forwarding in TRANSLATING
+        )
         if needs_forwarding and is_forwarding_off_for(result.server.address):
             reason = Reason(ReasonKind.FORWARDING_OFF, (forwarding_sysctl(ipv6=result.service.is_ipv6),))
             return replace(result, status=PathStatus.FAILED, reason=reason)
@@ -100,9 +103,9 @@ class FirewallMonitor(Component):
 
     def _missing_for_source_nat(self) -> str:
         """Return the setting without which the clients of a NAT service keep their addresses."""
-        if self.daemon.plane.name == "ebpf":
+        if self.daemon.plane.name == PlaneName.EBPF:
             return "lb_kind FULLNAT"
-        if self.daemon.plane.name == "ipvs" and not ipvs_tracks_connections(self.daemon.configuration):
+        if self.daemon.plane.name == PlaneName.IPVS and not ipvs_tracks_connections(self.daemon.configuration):
             return "lvs_sysctls { conntrack 1 } in global_defs"
         return ""
 

@@ -33,6 +33,7 @@ from relevo.host.sockets.hung_service import is_hung
 from relevo.model import Configuration, TrackerKind, TrackFile
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import Subject, SubjectKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.balancer.effects import ServiceFound
 from relevo.node.tracked_script import RunScript, StopScript
 from relevo.node.trackers import Effect, ListSessions, Trackers, WatchFiles, WatchProcesses
@@ -98,7 +99,7 @@ class TrackersComponent(Component):
             case ServiceFound(service=service, up=up):
                 self._execute(self.trackers.service_changed(service, up))
             case InstanceChanged(name=name, state=state):
-                self._execute(self.trackers.master_changed(name, time.monotonic(), is_master=state == "MASTER"))
+                self._execute(self.trackers.master_changed(name, time.monotonic(), is_master=state == VrrpState.MASTER))
             case SessionChanged(name=name, up=up):
                 self.trackers.session_changed(name, up)
 

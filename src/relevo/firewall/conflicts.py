@@ -41,6 +41,7 @@ from relevo.host import running_kernel
 from relevo.host.network.listening_ports import has_listener
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.model.path_check import PathResult, PathStatus
+from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
 from relevo.wire.firewall.evaluate import Action, Outcome, Packet, Rule, Verdict
 from relevo.wire.firewall.nftables_rules import TooLargeError
@@ -116,7 +117,7 @@ def rule_against_clients(configuration: Configuration, key: ServiceKey) -> str:
     """Return the rule that drops most clients of a local socket on a VIP; empty if there is none, or if that is unknown."""
     client = Endpoint(REMOTE_CLIENTS[6 if key.is_ipv6 else 4])
     try:
-        return ConflictSearch(ServiceConnections(configuration, "proxy")).rule_against(key, client)
+        return ConflictSearch(ServiceConnections(configuration, PlaneName.PROXY)).rule_against(key, client)
     except (OSError, HostError):
         return ""
 
@@ -128,7 +129,7 @@ def allow_for_source_nat(configuration: Configuration, results: Sequence[PathRes
     """
     corrected = list(results)
     with contextlib.suppress(OSError, HostError):  # the firewall monitor reports that
-        connections = ServiceConnections(configuration, "ipvs")
+        connections = ServiceConnections(configuration, PlaneName.IPVS)
         for position, result in enumerate(results):
             if lacks_return_route(result) and connections.may_translate_source(result.service, result.server):
                 reason = Reason(ReasonKind.ONLY_CLIENTS_TRANSLATED)
@@ -145,7 +146,7 @@ def harm_of_adding_fullnat(current: Configuration, new: Configuration) -> str:
     if not tracks_only_for_fullnat(new) or ipvs_tracks_connections(current):
         return ""
     try:
-        conflicts = find_conflicts(new, "ipvs").conflicts
+        conflicts = find_conflicts(new, PlaneName.IPVS).conflicts
     except (OSError, HostError):  # the firewall monitor reports that
         return ""
     harmful = (each for each in conflicts if each.effect is Effect.TRACKED)
@@ -165,23 +166,23 @@ class ConflictSearch:
 
     def conflicts(self, service: VirtualServer, key: ServiceKey, *, with_closed: bool, with_fin: bool) -> Iterator[Conflict]:
         self._firewall.check_time()
-        if key.mark and self._plane != "proxy" and not self._may_be_marked(key):
+        if key.mark and self._plane != PlaneName.PROXY and not self._may_be_marked(key):
             hint = "add it on every node, and save it for the next boot"
             yield Conflict(service, key, Effect.UNMARKED, (), f"the rule that sets the mark {key.mark} is missing", hint)
         if not self._connections.has_chains(service, key):
             return
         if not key.mark:
-            ignored = self._ignored_dnat(service, key) if self._plane == "ebpf" else None
+            ignored = self._ignored_dnat(service, key) if self._plane == PlaneName.EBPF else None
             yield from [ignored] if ignored else self._redirection(service, key)
         if with_closed and not key.mark:
             yield from self._closed_port(service, key)
-        if self._plane == "ipvs":
+        if self._plane == PlaneName.IPVS:
             yield from self._dropped_later(service, key)
             yield from self._masqueraded_direct_routing(service, key)
             yield from self._ineffective_source_nat(service, key)
-        if self._plane == "ipvs" and not key.mark:
+        if self._plane == PlaneName.IPVS and not key.mark:
             yield from self._unreachable_containers(service, key)
-        if self._plane == "ipvs" and with_fin:
+        if self._plane == PlaneName.IPVS and with_fin:
             yield from self._dropped_fin(service, key)
 
     def _may_be_marked(self, key: ServiceKey) -> bool:

@@ -20,6 +20,7 @@ from relevo.firewall.service_connections import REMOTE_CLIENTS
 from relevo.host.network.route_lookup import route_to
 from relevo.model import Configuration, ServiceKey, VirtualServer
 from relevo.model.path_check import forwarding_sysctl, is_active
+from relevo.model.plane_name import PlaneName
 from relevo.model.readiness import HostReadiness
 from relevo.model.service_table import TRANSLATING
 from relevo.wire.netlink.rtnetlink_routes import SelectedRoute
@@ -43,7 +44,7 @@ def evaluate_host(
         for key in (key for key in service.keys if key.endpoint.address in vips or (key.mark and vips)):
             if cause := routes.obstacle(service, key):
                 causes.setdefault(key, cause)
-            if key.mark or (plane != "proxy" and not _translates(service)):
+            if key.mark or (plane != PlaneName.PROXY and not _translates(service)):
                 continue
             version = 6 if key.is_ipv6 else 4
             if routes.lookup(REMOTE_CLIENTS[version]) is not None:
@@ -99,7 +100,7 @@ class _Routes:
         if all(self._is_unreachable(server.endpoint.address) for server in service.real_servers):
             return "this node has no route to any of its servers"
         translated = (server.endpoint.address for server in service.real_servers if server.forwarding in TRANSLATING)
-        if self._plane != "ipvs" or not any(map(self._needs_forwarding, translated)):
+        if self._plane != PlaneName.IPVS or not any(map(self._needs_forwarding, translated)):
             return ""
         return f"IP forwarding is off ({forwarding_sysctl(ipv6=key.is_ipv6)}), so the replies of its servers are dropped"
 

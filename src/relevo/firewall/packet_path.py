@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 
 from relevo.firewall.ruleset import Chains, Ruleset
 from relevo.model import Endpoint, Forwarding, Protocol
+from relevo.model.plane_name import PlaneName
 from relevo.wire.firewall.evaluate import (
     ESTABLISHED,
     INVALID,
@@ -142,7 +143,7 @@ class Finding(NamedTuple):
 
 
 def first_step(connection: Connection, plane: str) -> Step:
-    return Step(Stage.REQUEST, connection.request(), TO_SOCKET if plane == "proxy" else TO_DATA_PLANE)
+    return Step(Stage.REQUEST, connection.request(), TO_SOCKET if plane == PlaneName.PROXY else TO_DATA_PLANE)
 
 
 def neighbour_discovery(interface: Interface) -> Step:
@@ -157,9 +158,9 @@ def untracked_fin(connection: Connection) -> Step:
 
 
 def later_steps(connection: Connection, plane: str) -> Iterator[Step]:
-    if plane == "ipvs":
+    if plane == PlaneName.IPVS:
         yield from _ipvs_steps(connection)
-    elif plane == "proxy":
+    elif plane == PlaneName.PROXY:
         yield from _proxy_steps(connection)
 
 

@@ -26,6 +26,7 @@ from relevo.host.network.local_addresses import list_addresses
 from relevo.host.network.route_lookup import route_to
 from relevo.host.network.sysctl import Sysctl as SysctlFile
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Sysctl, VirtualServer
+from relevo.model.plane_name import PlaneName
 from relevo.wire.firewall.evaluate import NO_INTERFACE, Answer, Interface, Outcome, Packet
 
 CONNTRACK_SYSCTL: Final = Path("/proc/sys/net/ipv4/vs/conntrack")
@@ -64,7 +65,7 @@ class ServiceConnections:
 
     def bypass_firewall(self) -> bool:
         """Whether the data plane takes the packets before any rule."""
-        if self.plane != "ebpf":
+        if self.plane != PlaneName.EBPF:
             return False
         return bool(running_kernel.netfilter_unavailable_reason())
 
@@ -76,7 +77,7 @@ class ServiceConnections:
             server_interface=self._interface_to(address),
             forwarding=server.forwarding,
             is_tracked=self.is_tracked,
-            own_address=self._source_towards(address) if self.plane == "proxy" else "",
+            own_address=self._source_towards(address) if self.plane == PlaneName.PROXY else "",
         )
 
     def has_route(self, connection: Connection) -> bool:

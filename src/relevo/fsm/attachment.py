@@ -26,6 +26,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from relevo.backoff import next_delay
 from relevo.fsm.base import Rule, Table, find_rule
 from relevo.model.readiness import Attachment
 from relevo.model.vrrp import AddressProvider
@@ -201,7 +202,7 @@ class AttachmentMachine:
 
     def _retry(self, step: Step, at: float) -> None:
         self._next, self._due = step, at
-        self._retry_s = min(max(2 * self._retry_s, FIRST_RETRY_S), self.provider.interval_s)
+        self._retry_s = next_delay(self._retry_s, self.provider.interval_s, FIRST_RETRY_S)
 
     def _note_arrival(self, now: float) -> None:
         self._moved_at = now

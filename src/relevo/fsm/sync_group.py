@@ -21,7 +21,7 @@ from typing import ClassVar
 import msgspec
 
 from relevo.fsm.base import Rule, Table, find_rule, ignored
-from relevo.fsm.vrrp import State
+from relevo.model.vrrp_state import VrrpState
 
 
 class Symbol(enum.StrEnum):
@@ -48,17 +48,17 @@ class SetMemberState(msgspec.Struct, frozen=True):
     """Command a member to become MASTER or BACKUP."""
 
     name: str
-    state: State
+    state: VrrpState
 
 
 class GroupTransition(msgspec.Struct, frozen=True):
-    before: State
-    after: State
+    before: VrrpState
+    after: VrrpState
 
 
 Effect = SetMemberState | GroupTransition
 
-INIT, BACKUP, MASTER, FAULT = State.INIT, State.BACKUP, State.MASTER, State.FAULT
+INIT, BACKUP, MASTER, FAULT = VrrpState.INIT, VrrpState.BACKUP, VrrpState.MASTER, VrrpState.FAULT
 
 
 class SyncGroupMachine:
@@ -123,12 +123,12 @@ class SyncGroupMachine:
     def _stop(self, reporter: str) -> list[Effect]:
         return self._enter(INIT)
 
-    def _enter(self, state: State) -> list[Effect]:
+    def _enter(self, state: VrrpState) -> list[Effect]:
         before, self.state = self.state, state
         self.requesting.clear()
         return [GroupTransition(before, state)] if before is not state else []
 
-    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[SyncGroupMachine, str], list[Effect]]]] = {
+    TRANSITIONS: ClassVar[Table[VrrpState, Symbol, Callable[[SyncGroupMachine, str], list[Effect]]]] = {
         # INIT: before the start, and after the stop.
         (INIT, Symbol.START): Rule(_enter_backup, (BACKUP,)),
         **ignored(INIT, *(symbol for symbol in Symbol if symbol is not Symbol.START)),

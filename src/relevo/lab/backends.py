@@ -30,6 +30,7 @@ from relevo.lab.namespaces import (
 )
 from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Link, Topology, prepare_packet_forwarding
 from relevo.model import Configuration, Endpoint
+from relevo.model.plane_name import PlaneName
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.planes import selection
 
@@ -217,7 +218,7 @@ class NamespaceBackend(Backend):
         configurations = [director.configuration for director in topology.directors if director.configuration is not None]
         with self._namespaces.inside(topology.client.name):  # like a director, it has none of this host's firewall rules
             planes = set(map(plane_in_lab, configurations))
-        self._names_proxy = planes == {"proxy"} and any(map(selection.depends_on_host, configurations))
+        self._names_proxy = planes == {PlaneName.PROXY} and any(map(selection.depends_on_host, configurations))
         if planes - {"proxy"}:
             prepare_packet_forwarding(topology)  # a proxy opens its own connections, so the servers need no setup
         for host in topology.hosts():

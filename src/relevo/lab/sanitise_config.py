@@ -25,7 +25,7 @@ from relevo.model.checks import PROBE_TYPES, DatabaseCheck
 EXTERNAL_KEYWORDS: Final = {
     "": "web net_namespace",
     "global_defs": (
-        "webhook smtp_security smtp_user smtp_password fence_timeout witness no_quorum_policy without_proof connection_log "
+        "webhook smtp_security smtp_user smtp_password fence_timeout witness no_quorum_policy connection_log "
         "notify_fifo vrrp_notify_fifo lvs_notify_fifo script_user "
         "reload_time_file reload_file reload_check_config config_save_dir state_dump_file stats_dump_file json_dump_file"
     ),

@@ -47,6 +47,17 @@ def differences(previous: Configuration, new: Configuration) -> list[Difference]
     return list(_compare(previous, new, ()))
 
 
+def changed_settings(before: msgspec.Struct, after: msgspec.Struct) -> str:
+    """Describe the differences between two versions of one block in a line, such as ``weight 1 → 3, + urls /health``."""
+    return ", ".join(map(_in_short, _compare(before, after, ())))
+
+
+def _in_short(difference: Difference) -> str:
+    if difference.former is None or difference.latter is None:
+        return str(difference)
+    return f"{' '.join(difference.path)}{_format_value(difference.former)} →{_format_value(difference.latter)}"
+
+
 def _compare(previous: Any, new: Any, path: tuple[str, ...]) -> Iterator[Difference]:
     """Yield the differences between two values at ``path``, down to single fields; ``None`` means absent."""
     if previous == new:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from relevo.model.configuration import Configuration
 from relevo.model.endpoint import Endpoint, Protocol
+from relevo.model.plane_name import PlaneName
 from relevo.model.services import Forwarding, VirtualServer
 from relevo.model.vrrp import VrrpInstance
 
@@ -88,7 +89,7 @@ def _is_synced(service: VirtualServer, configuration: Configuration) -> bool:
     Without a key, a node that has restarted lacks the idle ones. FULLNAT needs a VIP as the source, and a server on another host.
     """
     settings = configuration.global_defs
-    if settings.lvs_sync_daemon is None or not settings.lvs_sync_daemon.key_file or settings.plane == "proxy":
+    if settings.lvs_sync_daemon is None or not settings.lvs_sync_daemon.key_file or settings.plane == PlaneName.PROXY:
         return False
     return all(server.forwarding is not Forwarding.FULLNAT for server in service.possible_servers)
 
@@ -96,7 +97,7 @@ def _is_synced(service: VirtualServer, configuration: Configuration) -> bool:
 def _served_ports(configuration: Configuration, address: str) -> list[range]:
     """Return the TCP ports of a VIP whose connections may continue through the next master."""
     settings = configuration.global_defs
-    if settings.plane == "proxy":
+    if settings.plane == PlaneName.PROXY:
         return []
     ports = []
     for key in (key for service in configuration.virtual_servers for key in service.keys):

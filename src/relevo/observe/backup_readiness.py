@@ -14,6 +14,7 @@ from relevo.model.compared_settings import FROM_TEXT, Section
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import FILTER_BYTES, MAX_UNSERVED, Attachment, CheckedPort, LocalServiceState, Readiness
 from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.local_service import local_service, state_of, takeover_obstacle
 from relevo.observe.server_states import ServiceStatus
 from relevo.observe.service_names import title
@@ -53,7 +54,7 @@ def readiness_of(snapshot: Snapshot) -> Readiness | None:
 
 def _router_ids(snapshot: Snapshot, attachment: Attachment, *, as_master: bool) -> tuple[int, ...]:
     instances = (each for each in snapshot.vrrp.instances if snapshot.attachments.get(each.name) == attachment)
-    return tuple(sorted({each.virtual_router_id for each in instances if (each.state == "MASTER") is as_master}))
+    return tuple(sorted({each.virtual_router_id for each in instances if (each.state == VrrpState.MASTER) is as_master}))
 
 
 def obstacle(service: ServiceSnapshot, snapshot: Snapshot) -> Reason | None:
@@ -151,7 +152,7 @@ def ports_closed_only_on(peer: DirectorPeerSnapshot, vips: Collection[str], snap
 
 def _restricted_only_by(report: Readiness, served: Sequence[ServiceSnapshot], snapshot: Snapshot) -> list[str]:
     """An allow list is intended if the master has one too. On a backup alone, it is a closed port with a few trusted hosts."""
-    held = vips_of(router for router in snapshot.vrrp.instances if router.state == "MASTER")
+    held = vips_of(router for router in snapshot.vrrp.instances if router.state == VrrpState.MASTER)
     restricted = (title(service) for service in served if service.address in held and _digest(service) in report.restricted)
     return [name for name in restricted if name not in snapshot.host.restricted]
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import LocalService, LocalServiceState
 from relevo.model.reason import Reason
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.local_service import local_service
 from relevo.observe.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.wire.cluster.hello import MAX_NAME, truncate
@@ -93,7 +94,9 @@ def _local_node(snapshot: Snapshot) -> Node:
 def _reporting_peer(report: DirectorPeerSnapshot, snapshot: Snapshot) -> Node:
     # A hello from before a takeover by this node still lists the instance, which would look like a split brain.
     instances = snapshot.vrrp.instances
-    taken = {truncate(each.name, MAX_NAME) for each in instances if each.state == "MASTER" and each.since_at > report.heard_at}
+    taken = {
+        truncate(each.name, MAX_NAME) for each in instances if each.state == VrrpState.MASTER and each.since_at > report.heard_at
+    }
     masters = tuple(name for name in report.masters if name not in taken)
     service = report.readiness.service if report.readiness else None
     if masters:
@@ -127,7 +130,7 @@ def _mentions(reason: Reason, kind: str) -> bool:
 def _advertising_masters(snapshot: Snapshot) -> Iterator[Node]:
     by_address: dict[str, list[str]] = {}
     for instance in snapshot.vrrp.instances:
-        if instance.state != "MASTER" and instance.master_address:
+        if instance.state != VrrpState.MASTER and instance.master_address:
             by_address.setdefault(instance.master_address, []).append(instance.name)
     for address, names in by_address.items():
         yield Node(name=address, address=address, role=Role.MASTER, masters=tuple(names))

@@ -14,6 +14,7 @@ from relevo.model import Configuration, Script, TrackerKind, VirtualAddress, Vrr
 from relevo.model.bfd import BfdSession
 from relevo.model.services import VirtualServer
 from relevo.model.vrrp import PeerLimits
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.network_entries import Entry, entry_name
 from relevo.observe.snapshot import BfdSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
@@ -159,7 +160,7 @@ def _instance_state(declared: VrrpInstance, state: InstanceSnapshot, group: str)
     if group:
         yield f"   Sync group = {group}"
     yield f"   State = {name}"
-    if name == "BACKUP":
+    if name == VrrpState.BACKUP:
         yield f"   Master router = {state.master_address}"
         yield f"   Master priority = {state.master_priority}"
     yield f"   Wantstate = {name}"

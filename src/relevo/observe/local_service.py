@@ -10,6 +10,7 @@ from relevo.model import TrackerKind
 from relevo.model.readiness import Attachment, LocalService, LocalServiceState
 from relevo.model.reason import Reason, ReasonKind, join_reasons
 from relevo.model.trackers import PassesOn
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.snapshot import InstanceSnapshot, Snapshot, TrackerSnapshot
 from relevo.wire.cluster.hello import MAX_NAME, truncate
 
@@ -68,11 +69,11 @@ def takeover_obstacle(snapshot: Snapshot) -> str:
         reason = failed_services(instance, PassesOn.ALL_NODES) or failed_services(instance, PassesOn.ONE_NODE)
         if reason:
             return truncate(str(reason), MAX_REASON)
-        if instance.state == "FAULT" and not instance.is_standby:
+        if instance.state == VrrpState.FAULT and not instance.is_standby:
             return truncate(f"{instance.name} is in FAULT state: {instance.reason}", MAX_REASON)
         for tracker in instance.trackers:
             if tracker.kind in _SERVICES and tracker.value == 0 and not (tracker.reverse or tracker.passes_on or tracker.fault):
                 return truncate(f"{tracker.name} is down", MAX_REASON)
-        if instance.state != "MASTER" and snapshot.attachments.get(instance.name) == Attachment.UNKNOWN:
+        if instance.state != VrrpState.MASTER and snapshot.attachments.get(instance.name) == Attachment.UNKNOWN:
             return truncate(f"{instance.name} cannot query its provider", MAX_REASON)
     return ""

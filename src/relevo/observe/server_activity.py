@@ -11,8 +11,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from relevo.model import Forwarding, ServerOverride
+from relevo.model.plane_name import PlaneName
 from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import ConnectionFilter
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.remaining_capacity import overridden_servers
 from relevo.observe.service_names import served_ports, server_label, service_label
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
@@ -73,7 +75,7 @@ class ActivityReader:
 
     def _is_one_way(self, server: ServerSnapshot) -> bool:
         """Whether the replies bypass the node. No state then shows that the server has closed, so a scan would not help."""
-        return server.forwarding in (Forwarding.DR, Forwarding.TUN) and self._snapshot.balancer.plane != "proxy"
+        return server.forwarding in (Forwarding.DR, Forwarding.TUN) and self._snapshot.balancer.plane != PlaneName.PROXY
 
     def activity(self, counts: Mapping[ConnectionFilter, int]) -> ServerActivity:
         if unknown := self._snapshot.counters_error:
@@ -116,7 +118,7 @@ def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
         for instance in snapshot.vrrp.instances
         if service.mark or any(address.partition("/")[0] == service.address for address in instance.addresses)
     ]
-    return bool(instances) and all(instance.state in ("BACKUP", "FAULT") for instance in instances)
+    return bool(instances) and all(instance.state in (VrrpState.BACKUP, VrrpState.FAULT) for instance in instances)
 
 
 def _not_serving_reason(server: ServerSnapshot) -> str:

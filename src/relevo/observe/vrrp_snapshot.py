@@ -15,9 +15,9 @@ from msgspec.structs import asdict, replace
 from relevo.fsm.bfd import BfdMachine
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.fsm.tracker_weights import tracker_effect
-from relevo.fsm.vrrp import State
 from relevo.model import TrackerKind, VrrpInstance
 from relevo.model.reason import Reason
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.heartbeat.outlook import outlook
 from relevo.node.vrrp.inputs import NetworkState
@@ -36,7 +36,7 @@ from relevo.observe.snapshot import (
     VrrpSnapshot,
 )
 
-_WITHOUT_VIPS: Final = (State.INIT, State.BACKUP, State.FAULT)
+_WITHOUT_VIPS: Final = (VrrpState.INIT, VrrpState.BACKUP, VrrpState.FAULT)
 
 
 def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str, now: float) -> VrrpSnapshot:
@@ -130,7 +130,7 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
 
 
 def _is_standby(engine: VrrpEngine, router: Router) -> bool:
-    if router.machine.state is not State.FAULT:
+    if router.machine.state is not VrrpState.FAULT:
         return False
     members = engine.virtual_routers.groups.members_with(router.instance.name)
     kinds = {fault.kind for name in members for fault in engine.routers[name].machine.faults}

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 
 from relevo.firewall.inspect_firewall_and_routing import HostNetworkSurvey
 from relevo.model import Configuration, Forwarding
+from relevo.model.plane_name import PlaneName
 from relevo.node.vrrp.inputs import is_loopback_address
 
 
@@ -29,15 +30,15 @@ def host_limitations(
     """
     if rules.vrfs:
         yield f"clients and servers in VRF {' or '.join(rules.vrfs)} may be unreachable: no data plane supports VRFs"
-    if plane == "ipvs":
+    if plane == PlaneName.IPVS:
         yield from _ipvs_limitations(rules, _versions_with(configuration, Forwarding.NAT, Forwarding.FULLNAT))
         if configuration is not None:
             yield from _ipvs_server_limitations(configuration)
         return
-    if plane == "ebpf":
+    if plane == PlaneName.EBPF:
         yield from _routing_limitations(rules)
         yield from _bypass_limitations(rules, uses_nat=bool(_versions_with(configuration, Forwarding.NAT)))
-    if plane == "proxy" and configuration is None:
+    if plane == PlaneName.PROXY and configuration is None:
         yield "firewall marks, DR and TUN are not supported: the proxy terminates connections"
     if problem:
         yield (

@@ -24,6 +24,7 @@ from relevo.errors import HostError, OwnedByKeepalived, PlaneError
 from relevo.host.network import link_settings, original_settings, sysctl
 from relevo.host.processes.running_keepalived import keepalived_pid
 from relevo.model import Configuration
+from relevo.model.plane_name import PlaneName
 from relevo.planes import registry
 from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.leftover_records import IpvsRecord, read_ipvs_record, read_vrrp_record, write_ipvs_record, write_vrrp_record
@@ -35,9 +36,9 @@ IPVS_TABLE: Final = Path("/proc/thread-self/net/ip_vs")
 
 def exist(runtime: Path, owner: str) -> bool:
     """Whether one of ``OWNERS`` has left anything."""
-    if owner == "ebpf" and os.path.exists(registry.pin_directory(runtime)):
+    if owner == PlaneName.EBPF and os.path.exists(registry.pin_directory(runtime)):
         return True
-    if owner == "ipvs" and read_ipvs_record(runtime):
+    if owner == PlaneName.IPVS and read_ipvs_record(runtime):
         return True
     if owner == link_settings.RECORD_OWNER and read_vrrp_record(runtime) is not None:
         return True
@@ -47,13 +48,13 @@ def exist(runtime: Path, owner: str) -> bool:
 def remove(runtime: Path, owner: str, *, keep_connections: bool = False) -> None:
     """Remove everything that one of ``OWNERS`` has left. The process must have no event loop and no open record."""
     with _restoring_settings(original_settings.record_path(runtime, owner)):
-        if owner == "ebpf":
+        if owner == PlaneName.EBPF:
             remove_pinned(registry.pin_directory(runtime), keep_connections=keep_connections)
         elif owner == link_settings.RECORD_OWNER:
             _remove_macvlans()
-        elif owner == "ipvs":
+        elif owner == PlaneName.IPVS:
             _remove_ipvs_additions(runtime)
-    if owner == "ipvs":  # last, because it refuses beside keepalived
+    if owner == PlaneName.IPVS:  # last, because it refuses beside keepalived
         remove_from_ipvs(runtime, kept=IpvsRecord())
     elif owner == link_settings.RECORD_OWNER:
         _remove_vips(runtime)

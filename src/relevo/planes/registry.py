@@ -15,6 +15,7 @@ import msgspec
 from relevo.host import running_kernel
 from relevo.model import Configuration
 from relevo.model.extensions import Extension
+from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import expand_ranges
 from relevo.planes.interface import Capabilities, Plane
 
@@ -33,11 +34,11 @@ class Choice(msgspec.Struct, frozen=True):
 def unavailable_reason(name: str) -> str:
     """Return why a data plane is unavailable on this host; empty if it is available."""
     match name:
-        case "ipvs":
+        case PlaneName.IPVS:
             from relevo.planes import ipvs
 
             return ipvs.unavailable_reason()
-        case "ebpf":
+        case PlaneName.EBPF:
             from relevo.planes import ebpf
 
             return ebpf.unavailable_reason()
@@ -53,12 +54,12 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
             from relevo.planes.memory import MemoryPlane
 
             return MemoryPlane()
-        case "ipvs":
+        case PlaneName.IPVS:
             from relevo.planes.ipvs.nat.nat_support import NatOwner
             from relevo.planes.ipvs.plane import IpvsPlane
 
             return IpvsPlane(settings.lvs_timeouts, NatOwner.of(runtime, configuration), ipvs_programs(configuration))
-        case "ebpf":
+        case PlaneName.EBPF:
             from relevo.planes.ebpf.loader.map_sizes import sizes_for
             from relevo.planes.ebpf.plane import EbpfPlane
 
@@ -89,11 +90,11 @@ def ipvs_programs(configuration: Configuration) -> frozenset[Extension]:
 
 def capabilities(name: str) -> Capabilities:
     match name:
-        case "ipvs":
+        case PlaneName.IPVS:
             from relevo.planes.ipvs.plane import ipvs_capabilities
 
             return ipvs_capabilities()
-        case "ebpf":
+        case PlaneName.EBPF:
             from relevo.planes.ebpf.requirements import capabilities_of_ebpf
 
             return capabilities_of_ebpf()
@@ -115,22 +116,22 @@ def adapt(name: str, configuration: Configuration) -> Configuration:
 
 def needs_process(name: str) -> bool:
     """Whether the data plane forwards connections in a separate process."""
-    return name == "proxy"
+    return name == PlaneName.PROXY
 
 
 def is_kernel_table(name: str) -> bool:
     """Whether the data plane's table is the kernel's IPVS, which other tools can read."""
-    return name == "ipvs"
+    return name == PlaneName.IPVS
 
 
 def needs_loading(name: str) -> bool:
     """Whether the data plane consists of programs that must be loaded into the kernel first."""
-    return name == "ebpf"
+    return name == PlaneName.EBPF
 
 
 def no_firewall_reason(name: str) -> str:
     """Return why a data plane cannot pass clients through the firewall on this kernel; empty if it can."""
-    if name != "ebpf":
+    if name != PlaneName.EBPF:
         return ""
     return running_kernel.netfilter_unavailable_reason()
 

@@ -32,6 +32,7 @@ from relevo.firewall.conflicts import Effect, find_conflicts
 from relevo.firewall.inspect_firewall_and_routing import survey_host_network
 from relevo.model import Configuration, Forwarding, Sysctl
 from relevo.model.extensions import Extension
+from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.planes import registry
 from relevo.planes.host_compatibility import host_limitations
@@ -116,17 +117,17 @@ def _default(configuration: Configuration, load_errors: LoadErrors) -> Choice:
         return Choice(named, "as configured")
     # Check the configuration first: that is cheap, whereas probing a data plane may load a kernel module.
     if needs_proxy := _proxy_required_reason(configuration):
-        return Choice("proxy", f"auto: {needs_proxy}")
-    no_ipvs = _ipvs_unsuitable_reason(configuration) or registry.unavailable_reason("ipvs")
+        return Choice(PlaneName.PROXY, f"auto: {needs_proxy}")
+    no_ipvs = _ipvs_unsuitable_reason(configuration) or registry.unavailable_reason(PlaneName.IPVS)
     if not no_ipvs:
-        return Choice("ipvs", "auto: the kernel supports IPVS")
+        return Choice(PlaneName.IPVS, "auto: the kernel supports IPVS")
     if not _may_replace_ipvs(configuration):
         hint = "load the module ip_vs, or set data_plane ebpf or proxy"
         raise PlaneError(f"data_plane auto: {no_ipvs}, and extensions off prevents the use of another data plane", hint=hint)
-    no_ebpf = load_errors.get("ebpf") or registry.unavailable_reason("ebpf")
+    no_ebpf = load_errors.get(PlaneName.EBPF) or registry.unavailable_reason(PlaneName.EBPF)
     if not no_ebpf:
-        return Choice("ebpf", f"auto: {no_ipvs}")
-    return Choice("proxy", f"auto: {no_ipvs}; ebpf is unavailable: {no_ebpf}")
+        return Choice(PlaneName.EBPF, f"auto: {no_ipvs}")
+    return Choice(PlaneName.PROXY, f"auto: {no_ipvs}; ebpf is unavailable: {no_ebpf}")
 
 
 def _may_replace_ipvs(configuration: Configuration) -> bool:
@@ -134,7 +135,7 @@ def _may_replace_ipvs(configuration: Configuration) -> bool:
         return True
     if Extension.OTHER_PLANE.is_allowed(configuration) or _ipvs_unsuitable_reason(configuration):
         return True
-    missing = unsupported_features(configuration, registry.capabilities("ipvs"))
+    missing = unsupported_features(configuration, registry.capabilities(PlaneName.IPVS))
     return any(not feature.as_in_keepalived for feature in missing)
 
 
@@ -149,7 +150,7 @@ def _proxy_required_reason(configuration: Configuration) -> str:
     crossing = (server.endpoint for service in services if service.translates_versions for server in service.real_servers)
     if any(ip_address(server.address).is_loopback for server in crossing):
         # Unless other services would then lose DR, SCTP or firewall marks. In that case this server is rejected and logged.
-        lost = {feature.keyword for feature in unsupported_features(configuration, registry.capabilities("proxy"))}
+        lost = {feature.keyword for feature in unsupported_features(configuration, registry.capabilities(PlaneName.PROXY))}
         if not lost & {"lb_kind", "protocol", "virtual_server"}:
             return "a server on a loopback address with a different IP version from its clients requires a proxy"
     return ""
@@ -182,7 +183,7 @@ def _loss_on_this_host(default: str, other: str, configuration: Configuration) -
     """Return something that works with the data plane ``default`` but not with ``other``; empty if there is nothing."""
     if registry.is_kernel_table(other) and (conflict := _conflict_with_ipvs(configuration)):
         return conflict
-    if other == "ebpf" and (rule := _ignored_dnat(configuration)):
+    if other == PlaneName.EBPF and (rule := _ignored_dnat(configuration)):
         return rule
     nat_services = [
         service
@@ -192,7 +193,7 @@ def _loss_on_this_host(default: str, other: str, configuration: Configuration) -
     has_ftp = any(key.endpoint.port == FTP_PORT for service in nat_services for key in service.keys)
     if has_ftp and registry.capabilities(default).ftp_helper:
         return "it has no FTP helper for lb_kind NAT"
-    if other == "ebpf" and not SECURE_TCP_UNDER_PRESSURE.isdisjoint(configuration.global_defs.lvs_sysctls):
+    if other == PlaneName.EBPF and not SECURE_TCP_UNDER_PRESSURE.isdisjoint(configuration.global_defs.lvs_sysctls):
         return "it does not support secure_tcp 1 and 2"
     survey = survey_host_network()
     if not nat_services:  # these rules matter only if the kernel forwards the replies of the servers
@@ -204,7 +205,7 @@ def _loss_on_this_host(default: str, other: str, configuration: Configuration) -
 def _ignored_dnat(configuration: Configuration) -> str:
     """Return a DNAT rule of the host that the eBPF data plane would not follow."""
     try:
-        search = find_conflicts(configuration, "ebpf")
+        search = find_conflicts(configuration, PlaneName.EBPF)
     except (HostError, OSError):  # ``check`` may run without privileges; the daemon reports a firewall that it cannot read
         return ""
     return next((each.message for each in search.conflicts if each.effect is Effect.IGNORED), "")
@@ -213,7 +214,7 @@ def _ignored_dnat(configuration: Configuration) -> str:
 def _conflict_with_ipvs(configuration: Configuration) -> str:
     """Return a rule of the host's firewall that breaks a service only on IPVS, such as Docker's FORWARD policy."""
     try:
-        search = find_conflicts(configuration, "ipvs")
+        search = find_conflicts(configuration, PlaneName.IPVS)
     except (HostError, OSError) as error:
         return f"the host's firewall cannot be read: {error}"
     return next((each.message for each in search.conflicts if each.effect is not Effect.REDIRECTED), search.unchecked)

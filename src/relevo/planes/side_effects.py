@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from relevo.errors import HostError
 from relevo.firewall.service_connections import ServiceConnections, ipvs_tracks_connections, tracks_only_for_fullnat
 from relevo.model import Configuration, Forwarding, VirtualServer
+from relevo.model.plane_name import PlaneName
 from relevo.planes.unenforced_protection import firewall_bypass_reason
 
 
@@ -21,7 +22,7 @@ class SideEffect(NamedTuple):
 
 
 def side_effect_of(plane: str, configuration: Configuration) -> SideEffect | None:
-    if plane == "proxy":
+    if plane == PlaneName.PROXY:
         return next(filter(None, map(_source_on_proxy, configuration.virtual_servers)), None)
     if reason := firewall_bypass_reason(plane, configuration):
         return SideEffect(f"it would bypass the host's firewall: {reason}", f"data_plane {plane}")
@@ -48,13 +49,13 @@ def _source_on_proxy(service: VirtualServer) -> SideEffect | None:
 
 def _source_nat_of_host(plane: str, configuration: Configuration) -> SideEffect | None:
     """The host's rules apply to the clients of IPVS only with ``net.ipv4.vs.conntrack``, and never to those of ``ebpf``."""
-    if plane == "ipvs" and tracks_only_for_fullnat(configuration):
+    if plane == PlaneName.IPVS and tracks_only_for_fullnat(configuration):
         change, accepted_by = "would begin to replace", "lvs_sysctls { conntrack 1 }"
-    elif plane == "ebpf" and ipvs_tracks_connections(replace(configuration, virtual_servers=())):
+    elif plane == PlaneName.EBPF and ipvs_tracks_connections(replace(configuration, virtual_servers=())):
         change, accepted_by = "would no longer replace", "data_plane ebpf"
     else:
         return None
-    connections = ServiceConnections(configuration, "ipvs")
+    connections = ServiceConnections(configuration, PlaneName.IPVS)
     for service in configuration.virtual_servers:
         servers = [server for server in service.real_servers if server.forwarding is Forwarding.NAT]
         for key, server in itertools.product(service.keys, servers):

@@ -8,6 +8,7 @@ from typing import Final
 
 from relevo.model import Forwarding, PlaneTimeouts, Protocol, Sysctl
 from relevo.model.ended_connections import EndedConnection
+from relevo.model.plane_name import PlaneName
 from relevo.model.service_table import PlaneSettings, SyncState, SyncTask
 from relevo.planes.capacity import FixedCapacity
 from relevo.planes.interface import Capabilities, NoAccessLists
@@ -30,7 +31,7 @@ def user_space_capabilities(name: str) -> Capabilities:
         one_packet=False,
         tunnels=frozenset(),
         connection_sync=False,
-        connection_log=name == "proxy",
+        connection_log=name == PlaneName.PROXY,
         timeouts=DEFAULT_TIMEOUTS,
         terminates=True,
         proxy_protocol=True,

@@ -19,6 +19,7 @@ from relevo.model.checks import DatabaseCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES
 from relevo.model.tracker_kinds import DECLARED_BY
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.tracker_values import SourceKey
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot, TrafficRates
 from relevo.reload.impact.checks import ChangedCheck, changed_checks
@@ -56,7 +57,7 @@ def receives_clients(snapshot: Snapshot) -> bool:
     instances = snapshot.vrrp.instances
     if not instances or any(route.announced for route in snapshot.bgp.routes):
         return True
-    return any(instance.state == "MASTER" for instance in instances)
+    return any(instance.state == VrrpState.MASTER for instance in instances)
 
 
 def is_settling(snapshot: Snapshot) -> bool:
@@ -85,7 +86,7 @@ class ReloadWatch:
         self._changed = [each for each in changed if not out_of_service.includes((each.service.name, each.server.endpoint))]
         self._earlier_values = _values_of_changed_trackers(before, previous, new)
         self._working = WorkingServices(before)
-        self._faulty = {instance.name for instance in before.vrrp.instances if instance.state == "FAULT"}
+        self._faulty = {instance.name for instance in before.vrrp.instances if instance.state == VrrpState.FAULT}
         self._before = {service.key: service for service in before.balancer.services if is_working(service)}
         self._troubled = {problem.subject for problem in before.raised_problems}
         self._obstructed = set(before.host.obstacles)
@@ -185,7 +186,7 @@ class ReloadWatch:
                 continue
             if any(tracker.kind == "script" and tracker.value is None for tracker in instance.trackers):
                 yield PhaseResult(Symbol.PENDING, f"a script of {instance.name} has no result")
-            elif instance.state == "FAULT" and not instance.is_standby:
+            elif instance.state == VrrpState.FAULT and not instance.is_standby:
                 is_settled = now - self._applied_at >= BACKUP_WATCH_S  # a new interface or BFD session needs time to come up
                 reason = f"{instance.name} is in FAULT state: {instance.reason}"
                 yield PhaseResult(Symbol.FAILED if is_settled else Symbol.PENDING, reason)

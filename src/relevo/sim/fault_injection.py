@@ -18,9 +18,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State, VrrpMachine
+from relevo.fsm.vrrp import VrrpMachine
 from relevo.model import Configuration
 from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed, Observation, Synced
 from relevo.node.vrrp.resume_state import ResumeState
@@ -219,7 +220,7 @@ class SimulatedCluster:
         causes = [Fault.LINK_DOWN, Fault.CHECK_FAILS]
         if self.cluster.nodes[node].heartbeat_link():  # it may be isolated, or lack the quorum
             causes += (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, Fault.LOSS)
-        return machine.state is not State.FAULT or not self.has_fault(node, *causes)
+        return machine.state is not VrrpState.FAULT or not self.has_fault(node, *causes)
 
     def group(self, node: str, router: VirtualRouter) -> list[VirtualRouter]:
         """Return the routers in the same sync group on a node, including ``router`` itself."""
@@ -231,7 +232,7 @@ class SimulatedCluster:
 def _run_failover(host: Host, configuration: Configuration, *, back: bool) -> None:
     """Run ``relevo failover`` for every instance. Without ``--back`` the command rejects an instance that is not master."""
     for instance in configuration.vrrp_instances:
-        if back or (host.engine and host.engine.routers[instance.name].machine.state is State.MASTER):
+        if back or (host.engine and host.engine.routers[instance.name].machine.state is VrrpState.MASTER):
             host.observe_source(FailoverRequested(instance.name, back=back))
 
 

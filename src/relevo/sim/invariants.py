@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.fsm.vrrp import State
 from relevo.model import VrrpInstance
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.engine import startup_hold_s
 from relevo.node.vrrp.reconcile_addresses import RESTORE_PAUSE_S
@@ -119,13 +119,13 @@ def split_group(sim: SimulatedCluster, node: str, router: VirtualRouter) -> Iter
     """``GROUPS``: check that the members of a router's sync group agree on a node."""
     machines = (sim.state_machine(node, member) for member in sim.group(node, router))
     states = {machine.state for machine in machines if machine is not None}
-    if State.MASTER in states and states & {State.BACKUP, State.FAULT}:
+    if VrrpState.MASTER in states and states & {VrrpState.BACKUP, VrrpState.FAULT}:
         yield f"only some members of the sync group of {router.instances[node].name} on {node} are master"
 
 
 def misplaced_address(sim: SimulatedCluster, node: str, router: VirtualRouter, notified_state: str) -> Iterator[str]:
     """``SCRIPTS``: check that the presence of a node's VIP matches the state reported to its scripts."""
-    if sim.has_vip(node, router) is not (notified_state == State.MASTER):
+    if sim.has_vip(node, router) is not (notified_state == VrrpState.MASTER):
         yield f"{router.name} on {node} is reported as {notified_state}, but its VIP does not match that state"
 
 
@@ -142,7 +142,7 @@ def wrong_master(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[str]:
 def _should_preempt(sim: SimulatedCluster, node: str, master: str, router: VirtualRouter) -> bool:
     ours = sim.state_machine(node, router)
     theirs = sim.state_machine(master, router) if master in router.instances else None
-    if not ours or not theirs or ours.state is not State.BACKUP or sim.has_fault(node, Fault.HAND_OVER):
+    if not ours or not theirs or ours.state is not VrrpState.BACKUP or sim.has_fault(node, Fault.HAND_OVER):
         return False
     replaces_failing = ours.instance.preempt_failing_master and theirs.priority == PRIORITY_LAST_RESORT
     return (ours.instance.preempt or replaces_failing) and ours.priority > theirs.priority
@@ -267,7 +267,7 @@ class InvariantChecker:
 
     def _check_scripts(self, node: str, router: VirtualRouter, now: float) -> None:
         machine, name = self._sim.state_machine(node, router), router.instances[node].name
-        if machine is None or machine.state not in (State.MASTER, State.BACKUP, State.FAULT):
+        if machine is None or machine.state not in (VrrpState.MASTER, VrrpState.BACKUP, VrrpState.FAULT):
             return
         if self._notified[node].get(name) != machine.state:
             self.record_violation(

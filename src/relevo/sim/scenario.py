@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.fsm.preemption import PreemptionWait
-from relevo.fsm.vrrp import State
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import AddAddress, Effect, InstanceChanged, RemoveAddress
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.sim.cluster import Cluster
@@ -252,7 +252,7 @@ _DIGITS: Final = 6
 class InstancePhase(NamedTuple):
     """The state on which the next transition of one instance depends."""
 
-    state: State
+    state: VrrpState
     priority: int
     master_address: str
     waiting: PreemptionWait | None
@@ -295,7 +295,7 @@ def _instance_phases(engine: VrrpEngine, now: float) -> Iterator[InstancePhase]:
     for name, router in engine.routers.items():
         machine, due = router.machine, router.deadline()
         timer_s = delayed_s = None
-        if due is not None and machine.state is not State.MASTER and name not in requesting and not machine.awaits_fencing:
+        if due is not None and machine.state is not VrrpState.MASTER and name not in requesting and not machine.awaits_fencing:
             timer_s = round(due - now, _DIGITS)
         if (since := machine.preemption.lower_since) is not None:  # with a higher and a lower master, every advert restarts it
             delayed_s = round(min(now - since, machine.instance.preempt_delay_s), _DIGITS)

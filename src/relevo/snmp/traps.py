@@ -10,6 +10,7 @@ import msgspec
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Configuration, Protocol, VirtualServer
 from relevo.model.snmp import ServerSettings
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from relevo.observe.keepalived_dumps import STATES
@@ -91,7 +92,7 @@ class TrapBuilder:
 
     def needs_vrrp_snapshot(self, event: Event) -> bool:
         snmp = self._node.snmp
-        is_new_master = isinstance(event, InstanceChanged) and event.state == "MASTER"
+        is_new_master = isinstance(event, InstanceChanged) and event.state == VrrpState.MASTER
         return (snmp.rfc2787_mib or snmp.rfc6527_mib) and (is_new_master or isinstance(event, AdvertsSampled))
 
     def load_vrrp_snapshot(self) -> None:
@@ -155,7 +156,7 @@ class TrapBuilder:
                 VarBind((*INSTANCES.oid, 5), INTEGER, keepalived_vrrp.initial_state(instance)),
                 self._router_id(),
             )
-        if state != "MASTER" or name not in self._rfc_rows:
+        if state != VrrpState.MASTER or name not in self._rfc_rows:
             return
         index, row = self._rfc_rows[name]
         address = rfc_vrrp.own_address(row)  # the snapshot may already show a later master

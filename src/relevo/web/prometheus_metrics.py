@@ -15,9 +15,11 @@ from itertools import zip_longest
 from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
+from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.service_table import SyncRole
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.certificates import server_certificates
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.keepalived_dumps import NAMES, STATES, dropped, short_address
@@ -104,7 +106,7 @@ def _vrrp(writer: MetricsWriter, snapshot: Snapshot) -> None:
     # Two clusters may use the same instance name, but rarely the same VIP.
     with_vip = ((labels(vrrp_instance=router.name, address=next(iter(router.addresses), "")), router) for router in routers)
     by_address = writer.for_each("relevo_vrrp", with_vip)
-    by_address.gauge("master", "Whether this node is master and holds the VIPs.", lambda router: router.state == "MASTER")
+    by_address.gauge("master", "Whether this node is master and holds the VIPs.", lambda router: router.state == VrrpState.MASTER)
     by_address.gauge("master_known", "Whether this node is master or has detected a master.", _knows_master)
 
     by_name = writer.for_each("relevo_vrrp", ((labels(vrrp_instance=router.name), router) for router in routers))
@@ -131,7 +133,9 @@ def _state(router: InstanceSnapshot) -> int:
 
 
 def _knows_master(router: InstanceSnapshot) -> bool:
-    return router.state == "MASTER" or (router.state in ("BACKUP", "FAULT") and bool(router.master_address))
+    return router.state == VrrpState.MASTER or (
+        router.state in (VrrpState.BACKUP, VrrpState.FAULT) and bool(router.master_address)
+    )
 
 
 def _bgp(writer: MetricsWriter, snapshot: Snapshot) -> None:
@@ -211,7 +215,7 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     servers = writer.for_each("relevo_server", labelled_servers)
     _servers(servers)
     _names(writer, labelled_services, labelled_servers)
-    _packets(writer.for_each("relevo_service", [] if balancer.plane == "proxy" else labelled_services))
+    _packets(writer.for_each("relevo_service", [] if balancer.plane == PlaneName.PROXY else labelled_services))
     _shares_and_limits(servers)
     _handshakes(servers)
     _check_statistics(servers)
@@ -267,8 +271,10 @@ def _standby(writer: MetricsWriter, snapshot: Snapshot) -> None:
     """Mark the services whose connections are copies. The sync role decides for a service without a VIP, such as a mark."""
     sync = snapshot.balancer.sync
     only_receives = sync is not None and sync.roles == (SyncRole.BACKUP,)
-    routers = sorted(snapshot.vrrp.instances, key=lambda router: router.state == "MASTER")  # a master's entry wins
-    is_remote = {address.partition("/")[0]: router.state != "MASTER" for router in routers for address in router.addresses}
+    routers = sorted(snapshot.vrrp.instances, key=lambda router: router.state == VrrpState.MASTER)  # a master's entry wins
+    is_remote = {
+        address.partition("/")[0]: router.state != VrrpState.MASTER for router in routers for address in router.addresses
+    }
     services = writer.for_each("relevo_service", ((_service_labels(service), service) for service in snapshot.balancer.services))
     standby = "Whether this node is a backup for the virtual server. Its active connections are then copies of the master's."
     services.gauge("standby", standby, lambda service: is_remote.get(service.address, only_receives))

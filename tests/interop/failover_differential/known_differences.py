@@ -11,9 +11,10 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from relevo.fsm.base import Rule, ignored
-from relevo.fsm.vrrp import GroupCommand, Reconfigure, Restart, SendAdvert, State, Symbol, VrrpMachine
+from relevo.fsm.vrrp import GroupCommand, Reconfigure, Restart, SendAdvert, Symbol, VrrpMachine
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.router import Router
 from relevo.sim.cluster import Cluster
 from relevo.sim.fault_events import Event, Fault
@@ -57,11 +58,11 @@ def _recover_without_advert(machine: VrrpMachine, event: object, now: float) -> 
 
 
 _RULES = {
-    Known.QUEUED_ADVERT: {(State.FAULT, Symbol.RECOVER): Rule(_recover_without_advert, (State.BACKUP,))},
-    Known.PAUSED_BACKUP: ignored(State.BACKUP, Symbol.STALL),
-    Known.PAUSED_MASTER: ignored(State.MASTER, Symbol.STALL),
-    Known.SPLIT_BRAIN: ignored(State.BACKUP, Symbol.FINAL_ADVERT_TIMER),
-    Known.ADDRESS_CONFLICT: ignored(State.MASTER, Symbol.CLAIM),
+    Known.QUEUED_ADVERT: {(VrrpState.FAULT, Symbol.RECOVER): Rule(_recover_without_advert, (VrrpState.BACKUP,))},
+    Known.PAUSED_BACKUP: ignored(VrrpState.BACKUP, Symbol.STALL),
+    Known.PAUSED_MASTER: ignored(VrrpState.MASTER, Symbol.STALL),
+    Known.SPLIT_BRAIN: ignored(VrrpState.BACKUP, Symbol.FINAL_ADVERT_TIMER),
+    Known.ADDRESS_CONFLICT: ignored(VrrpState.MASTER, Symbol.CLAIM),
 }
 
 
@@ -97,7 +98,7 @@ class ClusterWithDifferences(SimulatedCluster):
     def _announce_virtual_mac(self, announce: Callable[[Host, str, str], None], host: Host, segment: str, address: str) -> None:
         """Another master answers the gratuitous ARP from the same MAC address. Only the next advert corrects the switch."""
         now = self.simulation.now
-        masters = [each for each in _routers(host) if each.instance.virtual_links and each.machine.state is State.MASTER]
+        masters = [each for each in _routers(host) if each.instance.virtual_links and each.machine.state is VrrpState.MASTER]
         answering = [each for each in self.hosts.values() if each is not host and each.has(address)]
         if masters and answering and ":" not in address:
             self._next_advert_at[host.name, address] = masters[0].machine._timers.get(Symbol.ADVERT_TIMER)
@@ -149,7 +150,7 @@ class ClusterWithDifferences(SimulatedCluster):
         fault = event and (event.fault, event.subject)
         for router in _routers(host):
             vip, link = router.instance.addresses[0].address, router.instance.interface
-            if router.machine.state is not State.MASTER:
+            if router.machine.state is not VrrpState.MASTER:
                 continue
             if Known.VIP_REMOVED in self._known and (fault == (Fault.ADDRESS_REMOVED, vip) or not host.has(vip)):
                 self.runs_group_scripts = False
@@ -179,8 +180,8 @@ def _restart_timers(host: Host) -> None:
     """Restart the timers of a backup. A master sends an advert."""
     for router in _routers(host):
         router.machine.preemption.reset()
-        is_backup = router.machine.state is State.BACKUP
-        event = GroupCommand(State.BACKUP) if is_backup else Reconfigure(router.instance, router.machine.grouped)
+        is_backup = router.machine.state is VrrpState.BACKUP
+        event = GroupCommand(VrrpState.BACKUP) if is_backup else Reconfigure(router.instance, router.machine.grouped)
         host.engine.virtual_routers.feed(router, event, host.simulation.now)
     host.observe()
     host.expire()

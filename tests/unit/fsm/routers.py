@@ -2,8 +2,9 @@
 
 from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import Fault, FaultKind
-from relevo.fsm.vrrp import AdvertReceived, BeginFailover, SetFaults, Start, State, Stop, VrrpMachine
+from relevo.fsm.vrrp import AdvertReceived, BeginFailover, SetFaults, Start, Stop, VrrpMachine
 from relevo.model import GarpPolicy, VirtualAddress, VrrpInstance
+from relevo.model.vrrp_state import VrrpState
 from relevo.wire.vrrp import Advert
 
 VIP = "192.168.6.240"
@@ -63,12 +64,12 @@ def leaving(**changes):
 
 
 BUILDERS = {
-    State.INIT: router,
-    State.BACKUP: backup,
-    State.MASTER: lambda: master(garp=GarpPolicy(refresh_s=30.0, elsewhere_s=40.0)),
-    State.FAULT: fault,
-    State.LEAVING: leaving,
-    State.HANDING_OVER: handing_over,
+    VrrpState.INIT: router,
+    VrrpState.BACKUP: backup,
+    VrrpState.MASTER: lambda: master(garp=GarpPolicy(refresh_s=30.0, elsewhere_s=40.0)),
+    VrrpState.FAULT: fault,
+    VrrpState.LEAVING: leaving,
+    VrrpState.HANDING_OVER: handing_over,
 }
 
 

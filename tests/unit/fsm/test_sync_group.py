@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 
 from relevo.errors import ImpossibleTransition
 from relevo.fsm.sync_group import GroupTransition, MemberReport, SetMemberState, Symbol, SyncGroupMachine
-from relevo.fsm.vrrp import State
+from relevo.model.vrrp_state import VrrpState
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 
-INIT, BACKUP, MASTER, FAULT = State.INIT, State.BACKUP, State.MASTER, State.FAULT
+INIT, BACKUP, MASTER, FAULT = VrrpState.INIT, VrrpState.BACKUP, VrrpState.MASTER, VrrpState.FAULT
 
 
 def report(machine, symbol, name=""):
@@ -59,7 +59,7 @@ def test_every_transition_is_exercised(monkeypatch):
     exercise_transitions(monkeypatch, SyncGroupMachine, BUILDERS, lambda machine, symbol: report(machine, symbol, "a"))
 
 
-@pytest.mark.parametrize("state", [State.LEAVING, State.HANDING_OVER])
+@pytest.mark.parametrize("state", [VrrpState.LEAVING, VrrpState.HANDING_OVER])
 def test_group_has_no_leaving_or_handing_over_state(state):
     machine = group()
     machine.state = state

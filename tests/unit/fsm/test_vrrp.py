@@ -31,7 +31,6 @@ from relevo.fsm.vrrp import (
     SetSynced,
     StallDetected,
     Start,
-    State,
     Stop,
     SuccessorSeen,
     Symbol,
@@ -42,6 +41,7 @@ from relevo.fsm.vrrp import (
 )
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.vrrp_state import VrrpState
 from relevo.severity import Severity
 from tests.unit.fsm.routers import (
     BUILDERS,
@@ -64,8 +64,8 @@ from tests.unit.fsm.routers import (
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions, fire_timer
 from tests.unit.reasons import because
 
-INIT, BACKUP, MASTER, FAULT, LEAVING = State.INIT, State.BACKUP, State.MASTER, State.FAULT, State.LEAVING
-HANDING_OVER = State.HANDING_OVER
+INIT, BACKUP, MASTER, FAULT, LEAVING = VrrpState.INIT, VrrpState.BACKUP, VrrpState.MASTER, VrrpState.FAULT, VrrpState.LEAVING
+HANDING_OVER = VrrpState.HANDING_OVER
 
 CLAIM = VipClaimed("10.0.0.240", bytes.fromhex("02005e000133"))
 USE = msgspec.structs.replace(CLAIM, announced=False)
@@ -110,8 +110,8 @@ def feed(machine, symbol):
 
 
 def test_transition_table_is_consistent():
-    assert_table_consistent(VrrpMachine, {INIT}, State)
-    missing = set(itertools.product(State, INPUTS.keys() - {Symbol.START, Symbol.RECOVER})) - VrrpMachine.TRANSITIONS.keys()
+    assert_table_consistent(VrrpMachine, {INIT}, VrrpState)
+    missing = set(itertools.product(VrrpState, INPUTS.keys() - {Symbol.START, Symbol.RECOVER})) - VrrpMachine.TRANSITIONS.keys()
     assert missing == {(FAULT, Symbol.FAIL)}, "every other input may arrive in any state"
 
 

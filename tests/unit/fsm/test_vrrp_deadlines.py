@@ -3,7 +3,8 @@
 import pytest
 
 from relevo.fsm.fault_kinds import Fault, FaultKind
-from relevo.fsm.vrrp import EarlyTakeover, OfferTakeover, SendAdvert, SetFaults, SetPriority, StallDetected, State
+from relevo.fsm.vrrp import EarlyTakeover, OfferTakeover, SendAdvert, SetFaults, SetPriority, StallDetected
+from relevo.model.vrrp_state import VrrpState
 from tests.unit.fsm.routers import HIGH, LOW, advert_from, backup, failing, logs, master
 from tests.unit.reasons import because
 
@@ -76,7 +77,7 @@ def test_offer_delays_the_next_advert_and_is_not_repeated_until_then():
     assert (machine.receive(OfferTakeover(1.25), 0.75), machine.deadline()) == ([], 1.75)
     assert priorities(machine.expire(1.75) + machine.receive(OfferTakeover(1.25), 2)) == [1, 1, 0]
     assert any(line.endswith("same priority 1 after our priority 0") for line in logs(machine.receive(advert_from(1, LOW), 2.5)))
-    assert (machine.state, machine.is_offering) == (State.BACKUP, False)
+    assert (machine.state, machine.is_offering) == (VrrpState.BACKUP, False)
 
 
 @pytest.mark.parametrize(("master_priority", "is_failing", "wait_s"), [(1, True, 2.4), (1, False, 0.5), (2, True, 0.5)])

@@ -12,13 +12,13 @@ from relevo.fsm.vrrp import (
     SetPlaneReady,
     SetPriority,
     Start,
-    State,
     Stop,
     Symbol,
     Transition,
     VipClaimed,
 )
 from relevo.model import GarpPolicy
+from relevo.model.vrrp_state import VrrpState
 from tests.unit.fsm.routers import HIGH, LOW, advert_from, failing, instance, router
 
 SOURCES = st.sampled_from((LOW, HIGH))
@@ -33,7 +33,7 @@ INPUTS = st.one_of(
     FAULTS,
     st.builds(VipClaimed, st.just("10.0.0.240"), st.just(bytes(6)), st.booleans()),
     st.builds(SetPriority, st.integers(1, 254)),
-    st.builds(GroupCommand, st.sampled_from((State.MASTER, State.BACKUP))),
+    st.builds(GroupCommand, st.sampled_from((VrrpState.MASTER, VrrpState.BACKUP))),
     st.builds(Stop),
     st.builds(Start, st.booleans()),
     st.builds(SetPlaneReady, st.booleans()),
@@ -61,15 +61,15 @@ def assert_consistent(before, machine, effects):
     """Assert the invariants that must hold after every step."""
     for effect in effects:
         if isinstance(effect, SendAdvert):
-            final_advert = before is machine.state is State.BACKUP and effect.priority == machine.priority
-            assert State.MASTER in (before, machine.state) or final_advert
-            assert effect.priority or before is State.MASTER
+            final_advert = before is machine.state is VrrpState.BACKUP and effect.priority == machine.priority
+            assert VrrpState.MASTER in (before, machine.state) or final_advert
+            assert effect.priority or before is VrrpState.MASTER
     moved = [effect for effect in effects if isinstance(effect, Transition)]
     assert not moved or moved[-1].after is machine.state
-    assert (machine._timers.get(Symbol.ADVERT_TIMER) is not None) is (machine.state is State.MASTER)
-    assert (machine._timers.get(Symbol.MASTER_DOWN_TIMER) is not None) is (machine.state is State.BACKUP)
-    assert (machine._timers.get(Symbol.LEAVE_TIMER) is not None) is (machine.state is State.LEAVING)
-    assert not machine.faults or machine.state in (State.INIT, State.FAULT)
+    assert (machine._timers.get(Symbol.ADVERT_TIMER) is not None) is (machine.state is VrrpState.MASTER)
+    assert (machine._timers.get(Symbol.MASTER_DOWN_TIMER) is not None) is (machine.state is VrrpState.BACKUP)
+    assert (machine._timers.get(Symbol.LEAVE_TIMER) is not None) is (machine.state is VrrpState.LEAVING)
+    assert not machine.faults or machine.state in (VrrpState.INIT, VrrpState.FAULT)
 
 
 @settings(max_examples=400)
@@ -83,7 +83,7 @@ def test_invariants_hold_for_random_inputs_and_times(machine, steps):
             before = machine.state
             assert_consistent(before, machine, machine.expire(now))
             assert machine.deadline() is None or machine.deadline() > now
-        if item is None or (isinstance(item, Start) and machine.state is not State.INIT):
+        if item is None or (isinstance(item, Start) and machine.state is not VrrpState.INIT):
             continue
         before = machine.state
         assert_consistent(before, machine, machine.receive(item, now))

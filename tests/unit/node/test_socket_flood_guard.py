@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from relevo.fsm.reporting import ClearProblem
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpTransport
 from relevo.model.problem_kinds import Kind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.socket_flood_guard import MAX_SENDERS, QUIET_S, SENDER_EXPIRY_S, SENDER_PER_S, USELESS_PER_S, FloodGuard
 from relevo.node.vrrp.effects import LimitSenders
 from relevo.node.vrrp.inputs import Configure, PacketReceived, SocketOpened
@@ -124,7 +124,7 @@ def test_flooded_backup_stays_backup_and_receives_its_master():
     for _ in range(20):
         forge(host, 3000, vrid=77)
         receive_advert(host, 200)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     assert machine(host).master_address == PEER
     flood = [line for line in texts(host) if "flood" in line]
     assert flood == [
@@ -137,7 +137,7 @@ def test_flooded_backup_stays_backup_and_receives_its_master():
         wait(host, 1.0)
         receive_advert(host, 200)
     assert [line for line in texts(host) if "flood" in line][1:] == ["Problem cleared: V is receiving a flood of VRRP adverts"]
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
 
 
 def test_adverts_of_a_followed_lower_priority_master_do_not_prolong_a_flood():
@@ -147,20 +147,20 @@ def test_adverts_of_a_followed_lower_priority_master_do_not_prolong_a_flood():
     for _ in range(12):
         receive_advert(host, 50)
         wait(host, 1.0)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     assert texts(host)[-1] == "Problem cleared: V is receiving a flood of VRRP adverts"
 
 
 def test_flooded_master_steps_down_for_a_sampled_higher_priority_advert():
     host = started(instance(priority=100))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     forge(host, 2000)
     assert any("flood" in line for line in texts(host))
     for n in range(2000):
         for last in (n, n + 1):  # three packets per round, so that the sample is not always the same one
             receive_advert(host, 50, source=f"10.8.{last // 250}.{last % 250 + 1}")
         receive_advert(host, 200)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     assert machine(host).master_address == PEER
 
 

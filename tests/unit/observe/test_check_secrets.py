@@ -3,9 +3,8 @@
 import msgspec
 import pytest
 
-from relevo.model.config_diff import differences
+from relevo.model.config_diff import changed_settings, differences
 from relevo.model.config_json import without_secrets
-from relevo.node.plan.settings import changed_settings
 from relevo.node.recorder.redaction import Redactor
 from relevo.observe.effective_settings import of_service
 from tests.recordings import encodings

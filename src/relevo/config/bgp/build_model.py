@@ -22,6 +22,7 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model import Forwarding, Sysctl, VirtualServer
 from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import DEFAULT_CONTROL_PATHS, Announcement, Bgp, BgpRoute, RoutingDaemon
+from relevo.model.plane_name import PlaneName
 from relevo.model.scheduling import Trait, has_trait
 
 
@@ -72,10 +73,10 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
             continue
         announcements[route.prefix] = Announcement(route, tuple(service.name for service in served), line.value.any_service)
         not_hashed = [service.name for service in served if not has_trait(service.scheduler, Trait.SOURCE_HASH)]
-        if not_hashed and not synced and plane != "proxy":
+        if not_hashed and not synced and plane != PlaneName.PROXY:
             message = f"connections to {not_hashed[0]} will break when routers move them to another node"
             fields.diagnostics.add(Severity.NOTE, at, message, "use lb_algo mh, or add lvs_sync_daemon", ANNOUNCE.key)
-        if plane != "proxy" and not line.value.symmetric:
+        if plane != PlaneName.PROXY and not line.value.symmetric:
             # This is only a warning: rejecting the prefix would also cut off the real servers, which work.
             for service in filter(_has_sorry_server_behind_nat, served):
                 message = f"the sorry server of {service.label} uses NAT, but its replies may return through another node"
@@ -100,7 +101,7 @@ def _rejection_reason(
     """Return the message and hint if a prefix must not be announced. ``served`` are the virtual servers in the prefix."""
     if not served:
         return f"no virtual server has an address in {line.prefix}", "announce the address of a virtual server"
-    if plane == "proxy" or line.symmetric:
+    if plane == PlaneName.PROXY or line.symmetric:
         return None
     for service in served:
         if service.name in with_nat:
@@ -131,6 +132,6 @@ def _with_bgp_settings(service: VirtualServer) -> VirtualServer:
 
 def sysctls(declared: Bgp | None, plane: str, configured: tuple[Sysctl, ...]) -> tuple[Sysctl, ...]:
     """Add ``sloppy_tcp`` to the IPVS sysctls unless it is configured: a node must accept connections opened on another node."""
-    if declared is None or plane == "proxy" or any(sysctl.name == "sloppy_tcp" for sysctl in configured):
+    if declared is None or plane == PlaneName.PROXY or any(sysctl.name == "sloppy_tcp" for sysctl in configured):
         return configured
     return (*configured, Sysctl("sloppy_tcp", (1,)))

@@ -42,6 +42,7 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, Forwarding, RealServer
 from relevo.model.checks import PRIMARY, REPLICA, AgentCheck, DatabaseCheck, NetworkCheck
 from relevo.model.discovery import ANY
+from relevo.model.plane_name import PlaneName
 from relevo.model.reload import changed_fields
 from relevo.model.services import BackupBlock
 
@@ -154,7 +155,7 @@ def may_mix_ip_versions(service: Fields, forwarding: Forwarding) -> bool:
     """
     return (
         forwarding in (Forwarding.TUN, Forwarding.FULLNAT)
-        or service.enclosing.value((("global_defs", "data_plane"),), "") == "proxy"
+        or service.enclosing.value((("global_defs", "data_plane"),), "") == PlaneName.PROXY
     )
 
 

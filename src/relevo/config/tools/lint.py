@@ -25,6 +25,7 @@ from relevo.model import Configuration, Forwarding, GlobalDefs, Protocol, Sysctl
 from relevo.model.checks import BANNING_PORTS, NetworkCheck
 from relevo.model.endpoint import DNS_PORT
 from relevo.model.extensions import Extension
+from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.scheduling import Trait, has_trait
 from relevo.model.single_writer import MAX_CLAIMS
@@ -57,11 +58,15 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
 
 def port_range_limits(configuration: Configuration, plane: str, severity: Severity) -> Iterator[ModelDiagnostic]:
     """Yield the warnings or the notes for the port ranges on a data plane that needs a service for each port."""
-    for service in configuration.virtual_servers if plane in ("ipvs", "proxy") else ():
+    for service in configuration.virtual_servers if plane in (PlaneName.IPVS, PlaneName.PROXY) else ():
         if not service.has_ranges or (service.port_count > MAX_EXPANDED_PORTS) is not (severity is Severity.WARNING):
             continue
         effect = f"scheduling{'' if service.persistence_group else ', persistence'} and connection limits apply per port"
-        if plane == "ipvs" and service.persistence_group and not (service.persistence_timeout_s and service.translates_ports):
+        if (
+            plane == PlaneName.IPVS
+            and service.persistence_group
+            and not (service.persistence_timeout_s and service.translates_ports)
+        ):
             effect = "with nftables_ipvs, they share their scheduler and connection limits"
         if severity is Severity.WARNING:
             effect = "a range that exceeds this limit is not served"
@@ -75,7 +80,7 @@ def port_range_limits(configuration: Configuration, plane: str, severity: Severi
 
 def settings_shared_by_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
     """Yield a note for each port range on ``ebpf`` with settings that apply per port on the other data planes."""
-    for service in configuration.virtual_servers if plane == "ebpf" else ():
+    for service in configuration.virtual_servers if plane == PlaneName.EBPF else ():
         limits = service.flood_protection
         settings = {
             "uthreshold": any(server.upper_threshold for server in service.possible_servers),
@@ -90,7 +95,7 @@ def settings_shared_by_ports(configuration: Configuration, plane: str) -> Iterat
 
 
 def _too_many_separate_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
-    for service in configuration.virtual_servers if plane not in ("ipvs", "proxy") else ():
+    for service in configuration.virtual_servers if plane not in (PlaneName.IPVS, PlaneName.PROXY) else ():
         if service.separate_ports and service.has_ranges and service.port_count > MAX_EXPANDED_PORTS:
             message = (
                 f"{service.label}: separate_ports supports at most {MAX_EXPANDED_PORTS} ports, not {service.port_count}: "
@@ -118,7 +123,7 @@ def ineffective_slow_starts(configuration: Configuration) -> Iterator[ModelDiagn
 
 def moved_udp_flows(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
     """Yield one note if a session over UDP, such as a VPN's, can lose its server where keepalived would keep it."""
-    if plane not in ("auto", "ipvs"):
+    if plane not in ("auto", PlaneName.IPVS):
         return
     if not Extension.ENTRY_EXPIRY.is_allowed(configuration):
         return
@@ -232,7 +237,7 @@ def _checks_from_vips(instance: VrrpInstance, configuration: Configuration) -> I
 
 def _unsupported_persistence_engines(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
     """Warn of each ``persistence_engine`` that the data plane ignores. With ``auto``, the data plane is not known."""
-    for service in configuration.virtual_servers if plane not in ("ipvs", "auto") else ():
+    for service in configuration.virtual_servers if plane not in (PlaneName.IPVS, "auto") else ():
         if service.persistence_engine:
             message = (
                 f"{service.label}: data plane '{plane}' does not support persistence_engine: all sessions of a client address go "
@@ -253,7 +258,7 @@ def _hidden_client_addresses(configuration: Configuration, plane: str) -> Iterat
         risk = next((SOURCE_NAT_RISKS[port] for port in ports if port in SOURCE_NAT_RISKS), None)
         if risk is None:
             continue
-        if plane == "proxy":
+        if plane == PlaneName.PROXY:
             hides = any(not server.proxy_protocol for server in service.possible_servers)
             cause, remedy = "the proxy data plane", "proxy_protocol passes the client's address"
         else:
@@ -323,7 +328,7 @@ def shared_sysctls(configuration: Configuration, plane: str, extensions: Iterabl
             continue  # the kernel's default already reuses the ports of loopback connections
         declaration = extension.declaration
         names = [name for name in declaration.sysctls if name not in omitted]
-        if plane != "ipvs":
+        if plane != PlaneName.IPVS:
             names = [name for name in names if not name.startswith(IPVS_PREFIX)]
         if not names:
             continue

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relevo.model import Configuration, VirtualServer, VrrpInstance
+from relevo.model.plane_name import PlaneName
 from relevo.model.services import Forwarding
 
 
@@ -21,7 +22,7 @@ def _free_to_move(configuration: Configuration) -> set[str]:
     """Return the instances whose connections sync preserves, and whose failover runs no script and no provider."""
     settings = configuration.global_defs
     daemon = settings.lvs_sync_daemon
-    if daemon is None or settings.plane == "proxy" or configuration.notifies_takeovers():
+    if daemon is None or settings.plane == PlaneName.PROXY or configuration.notifies_takeovers():
         return set()
     forwarding = configuration.instances_that_forward()
     gateways = {each.name for each in forwarding} - {each.name for each in configuration.instances_with_services()}

@@ -5,13 +5,16 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relevo.model import Configuration, TrackerKind, VrrpInstance
+from relevo.model.plane_name import PlaneName
 
 
 def with_implied_preemption(configuration: Configuration) -> Configuration:
     settings = configuration.global_defs
     has_keyed_sync = settings.lvs_sync_daemon is not None and bool(settings.lvs_sync_daemon.key_file)
     synced = (
-        {each.name for each in configuration.instances_that_forward()} if has_keyed_sync and settings.plane != "proxy" else ()
+        {each.name for each in configuration.instances_that_forward()}
+        if has_keyed_sync and settings.plane != PlaneName.PROXY
+        else ()
     )
     stuck = filter(_keeps_vips_despite_failure, configuration.vrrp_instances if configuration.directors.addresses else ())
     yielding = {name for instance in stuck for name in configuration.members_with(instance.name)}  # a group moves as a whole

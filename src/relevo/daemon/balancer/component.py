@@ -54,6 +54,7 @@ from relevo.model import Configuration, Endpoint, GlobalDefs, ServerOverride, Se
 from relevo.model.access_lists import Access, AccessPart
 from relevo.model.extensions import Extension
 from relevo.model.path_check import PathResult, PathTarget, is_active
+from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.service_table import Connection, ConnectionFilter, ServerEntry
 from relevo.node.balancer.checks.schedule_checks import CheckKey
@@ -250,7 +251,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     def _follows_vrrp_roles(self) -> bool:
         """During a stop, only the handover needs the new role. keepalived starts no backup sync daemon then."""
-        if not self.daemon.stopping or self.daemon.plane.name != "ipvs":
+        if not self.daemon.stopping or self.daemon.plane.name != PlaneName.IPVS:
             return True
         return Extension.HANDOVER.is_allowed(self.daemon.configuration)
 
@@ -471,7 +472,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         """The longest time for which ``complete_sync`` waits for a listing of IPVS; 0 if it needs none."""
         if self.daemon.configuration.global_defs.lvs_sync_daemon is None or self.process is None:
             return 0.0
-        return schema.LISTING_TIMEOUT_S if self.daemon.plane.name == "ipvs" else 0.0
+        return schema.LISTING_TIMEOUT_S if self.daemon.plane.name == PlaneName.IPVS else 0.0
 
     async def complete_sync(self) -> None:
         """Sync every connection to the peers before a planned failover or a stop, and log the result."""

@@ -17,6 +17,7 @@ from relevo.firewall.conflicts import allow_for_source_nat, lacks_return_route
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
+from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServiceState
 from relevo.node.balancer.effects import StartDiagnosis
@@ -48,7 +49,9 @@ class Diagnostics:
             in_daemon_thread(partial(sample_clients, request.sampled)),
             in_daemon_thread(partial(services_carrying_data, request.sampled)),
         )
-        if self._daemon.plane.name == "ebpf":  # it passes a reply straight to the peer of a veth, where no capture sees it leave
+        if (
+            self._daemon.plane.name == PlaneName.EBPF
+        ):  # it passes a reply straight to the peer of a veth, where no capture sees it leave
             samples = [replace(sample, replies_stay=False) for sample in samples]
         if any(sample.fault for sample in samples):
             await asyncio.sleep(COUNTER_DELAY_S)
@@ -85,6 +88,6 @@ class Diagnostics:
         vips = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
         terminates = registry.capabilities(self._daemon.plane.name).terminates
         results = await in_daemon_thread(partial(check_paths, targets, vips, terminates=terminates)) if targets else []
-        if self._daemon.plane.name == "ipvs" and any(map(lacks_return_route, results)):
+        if self._daemon.plane.name == PlaneName.IPVS and any(map(lacks_return_route, results)):
             results = await in_daemon_thread(partial(allow_for_source_nat, configuration, results))
         return list(map(self._daemon.find(FirewallMonitor).as_for_clients, targets, results))

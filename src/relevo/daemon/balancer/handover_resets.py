@@ -20,6 +20,7 @@ from relevo.errors import ControlError
 from relevo.fsm.reporting import Incident, Reporter
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import InstanceChanged
 
 STOP_WAIT_S: Final = 3.0
@@ -42,7 +43,7 @@ class HandoverResets:
 
     def request_for(self, change: InstanceChanged, configuration: Configuration) -> ListUntransferable | None:
         """Record a change of state. If it ends connections, return the request that the caller must pass to ``reset``."""
-        if change.state == "MASTER":
+        if change.state == VrrpState.MASTER:
             self.masters.add(change.name)
             return None
         was_master = change.name in self.masters
@@ -54,7 +55,7 @@ class HandoverResets:
                 self._running += 1
                 self._is_idle.clear()
                 vips = frozenset(vip.address for vip in instance.all_addresses)
-                return ListUntransferable(vips, has_new_master=change.state == "BACKUP")
+                return ListUntransferable(vips, has_new_master=change.state == VrrpState.BACKUP)
         return None
 
     async def reset(self, instance: str, request: ListUntransferable) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from relevo.backoff import next_delay
 from relevo.daemon import sandbox
 from relevo.daemon.bgp import ROLE
 from relevo.daemon.bgp.ipc_messages import AnnounceRoutes, ExpectRoutes, SpeakerReport, StaleRoutesCleared, Start, ToWorker
@@ -149,7 +150,7 @@ class BgpWorker:
         """Return the record of a failed attempt. The pause doubles as long as attempts fail in the same way."""
         previous, backoff_s = self._failed, INITIAL_BACKOFF_S
         if previous is not None and (previous.desired, previous.actual) == (desired, actual):
-            backoff_s = min(2 * previous.backoff_s, MAX_BACKOFF_S)
+            backoff_s = next_delay(previous.backoff_s, MAX_BACKOFF_S)
         return _FailedAttempt(desired, actual, asyncio.get_running_loop().time() + backoff_s, backoff_s)
 
     def _is_backing_off(self, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute] | None = None) -> bool:

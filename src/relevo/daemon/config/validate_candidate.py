@@ -33,6 +33,7 @@ from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.files.path_security import open_file, remove_file
 from relevo.host.processes.fork import kill_and_reap
 from relevo.model import Configuration
+from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind
 from relevo.wire.ipc_framing import MAX_BODY
 
@@ -94,7 +95,7 @@ async def _check_plane(
             loaded = msgspec.structs.replace(loaded, diagnostics=(*loaded.diagnostics, note))
         else:
             rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart, or set data_plane {plane}"
-    if check_host and not rejection and plane == "ipvs" and tracks_only_for_fullnat(configuration):
+    if check_host and not rejection and plane == PlaneName.IPVS and tracks_only_for_fullnat(configuration):
         rejection = await in_daemon_thread(partial(harm_of_adding_fullnat, current, configuration))
     return msgspec.structs.replace(loaded, error=rejection)
 

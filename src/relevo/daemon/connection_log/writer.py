@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from relevo.alerts.log_output import Journal, append_lines
+from relevo.backoff import next_delay
 from relevo.daemon.component import LOG_RETRY_S, Daemon
 from relevo.daemon.connection_log.records import Record, decode
 from relevo.fsm.reporting import Incident
@@ -83,7 +84,7 @@ class Writer:
             delay_s = PAUSE_S
             while not self._journal.flush():
                 await asyncio.sleep(delay_s)
-                delay_s = min(2 * delay_s, LOG_RETRY_S)
+                delay_s = next_delay(delay_s, LOG_RETRY_S)
         while not await self._journal.wait():
             await asyncio.sleep(LOG_RETRY_S)
         return self._journal.file_error

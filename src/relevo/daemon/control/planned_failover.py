@@ -22,6 +22,7 @@ from relevo.model import Configuration
 from relevo.model.readiness import BGP
 from relevo.model.reason import Reason
 from relevo.model.trackers import PassesOn
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.backup_readiness import failover_objection, objection_to_all
 from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import InstanceSnapshot, Snapshot
@@ -177,7 +178,7 @@ async def confirm_moved(daemon: Daemon, instance: str) -> tuple[MovedInstance, .
         members = members_with(snapshot, instance)
         if not members:
             raise NoResponse(f"cannot confirm the planned failover of {instance}: the VRRP process does not report the instance")
-        is_announced = all(member.state == "BACKUP" and member.master_hardware_address for member in members)
+        is_announced = all(member.state == VrrpState.BACKUP and member.master_hardware_address for member in members)
         if is_announced or observed_s >= min(max(member.advert_interval_s for member in members), MAX_OBSERVATION_S):
             _require_new_master(members)
             return tuple(_moved(member, snapshot) for member in members)
@@ -186,7 +187,7 @@ async def confirm_moved(daemon: Daemon, instance: str) -> tuple[MovedInstance, .
 
 def _require_new_master(members: Sequence[InstanceSnapshot]) -> None:
     for member in members:
-        if member.state != "BACKUP" or not member.master_address:
+        if member.state != VrrpState.BACKUP or not member.master_address:
             cause = f"this node is in state {member.state} ({member.reason})"
             raise ControlError(f"the planned failover of {member.name} did not leave another node as master: {cause}")
 

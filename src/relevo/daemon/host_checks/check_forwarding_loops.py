@@ -17,6 +17,7 @@ from relevo.firewall import iptables
 from relevo.firewall.service_connections import ServiceConnections, any_connection
 from relevo.host.network.netlink import NETFILTER, dump_or_empty
 from relevo.model import Configuration, ServiceKey, Sysctl, VirtualServer
+from relevo.model.plane_name import PlaneName
 from relevo.model.scheduling import ANY_HASH, has_trait
 from relevo.model.service_table import TRANSLATING
 from relevo.planes.ipvs.kernel import is_backup_only
@@ -26,9 +27,9 @@ from relevo.wire.firewall.evaluate import NO_INTERFACE
 
 def check_forwarding_loops(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
     """Yield an error for each such service, or a note if something that cannot be verified may prevent the loop."""
-    if plane not in ("ipvs", "ebpf") or configuration.global_defs.processes.net_namespace:
+    if plane not in (PlaneName.IPVS, PlaneName.EBPF) or configuration.global_defs.processes.net_namespace:
         return
-    if plane == "ipvs" and configuration.global_defs.lvs_sync_daemon is not None and _has_backup_only(configuration):
+    if plane == PlaneName.IPVS and configuration.global_defs.lvs_sync_daemon is not None and _has_backup_only(configuration):
         return
     with contextlib.suppress(OSError, HostError):  # the check of the firewall reports that
         host = ServiceConnections(configuration, plane)
@@ -51,7 +52,7 @@ def _is_balanced_again(key: ServiceKey, host: ServiceConnections) -> bool:
         return False
     if key.mark:
         return host.ruleset.may_set_mark(version, key.mark)
-    if host.plane == "ebpf":  # it balances an address only while this node holds it
+    if host.plane == PlaneName.EBPF:  # it balances an address only while this node holds it
         return False
     is_redirected = host.ruleset.possible_dnat(any_connection(key, NO_INTERFACE).request()._replace(input=None))
     return key.endpoint.address in host.configuration.virtual_addresses() and not is_redirected
@@ -74,7 +75,7 @@ def _doubt(service: VirtualServer, others: set[str], host: ServiceConnections) -
         return "no other node is one of its servers"
     if configuration.notifies_takeovers():
         return "a notify script changes the table or the firewall of the backup"
-    if host.plane == "ipvs" and _has_backup_only(configuration):
+    if host.plane == PlaneName.IPVS and _has_backup_only(configuration):
         return "another program runs the backup sync daemon, which backup_only needs"
     if has_trait(service.scheduler, ANY_HASH) or service.scheduler == "fo":
         return f"{service.scheduler} selects the same server on every node"

@@ -20,6 +20,7 @@ from relevo.errors import HostError
 from relevo.host.files.systemd_unit import UNIT, UNIT_USER, uses_unprivileged_unit
 from relevo.host.processes.script_security import missing_identity
 from relevo.model import Configuration, Endpoint, Protocol, Script
+from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import expand_ranges
 from relevo.model.process import NETWORK_NAMESPACES
 
@@ -161,7 +162,7 @@ def _check_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiag
     wanted: dict[int, list[tuple[Endpoint, tuple[str, ...]]]] = {}
     for endpoint in configuration.web.listen if configuration.web is not None else ():
         wanted.setdefault(endpoint.port, []).append((endpoint, ("web", "listen", endpoint.address)))
-    for service in expand_ranges(configuration).virtual_servers if plane == "proxy" else ():
+    for service in expand_ranges(configuration).virtual_servers if plane == PlaneName.PROXY else ():
         for key in service.keys if service.protocol is Protocol.TCP else ():
             wanted.setdefault(key.endpoint.port, []).append((key.endpoint, ("virtual_server", service.name)))
     if not wanted:

@@ -18,6 +18,7 @@ from relevo.host.network.listening_ports import has_listener, listening_endpoint
 from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, Sysctl, VirtualServer, VrrpInstance
 from relevo.model.local_connections import ResetScope
+from relevo.model.plane_name import PlaneName
 from relevo.planes import registry
 from relevo.wire.cluster import heartbeat, hello
 from relevo.wire.firewall.evaluate import NEW, Packet
@@ -40,7 +41,7 @@ def suggestions(configuration: Configuration, plane: str) -> Iterator[Suggestion
     if daemon is not None and not daemon.key_file and registry.capabilities(plane).sync_keys:
         message = f"connection sync has no key, so any host on {daemon.interface} can inject forged connections"
         yield message, "set lvs_sync_key file:PATH if all nodes run Relevo"
-    if plane != "proxy":  # with the proxy, real servers reply to the proxy itself
+    if plane != PlaneName.PROXY:  # with the proxy, real servers reply to the proxy itself
         yield from _one_arm_nat(configuration)
 
 
@@ -134,7 +135,7 @@ def _lost_connections(configuration: Configuration, plane: str) -> Iterator[Sugg
 def _loss_reasons(configuration: Configuration, plane: str, instance: VrrpInstance) -> Iterator[Suggestion]:
     daemon, services = configuration.global_defs.lvs_sync_daemon, configuration.virtual_servers
     fullnat = [service for service in services if _uses_fullnat(service)]
-    if plane == "proxy":  # its connections are sockets, which no other node can take over
+    if plane == PlaneName.PROXY:  # its connections are sockets, which no other node can take over
         if daemon is None:  # otherwise the keyword is reported as unsupported
             message = f"data plane proxy cannot synchronise connections: clients must reconnect when '{instance.name}' fails over"
             yield message, "to keep connections, use data_plane ebpf or ipvs with lvs_sync_daemon"
@@ -157,7 +158,7 @@ def _loss_reasons(configuration: Configuration, plane: str, instance: VrrpInstan
     if lost := next((service for service in fullnat if not daemon.key_file or not _sources_move(service, configuration)), None):
         message = f"{lost.name}: FULLNAT connections are lost when the master changes"
         yield message, "use data_plane ebpf, lvs_sync_key, and a local_address_group with only VIPs that move with the service"
-    if plane == "ipvs" and Sysctl("backup_only", (1,)) in configuration.global_defs.lvs_sysctls:
+    if plane == PlaneName.IPVS and Sysctl("backup_only", (1,)) in configuration.global_defs.lvs_sysctls:
         message = "with backup_only, a master cannot receive connections: those that open during a failover are reset"
         yield message, "remove backup_only from lvs_sysctls, or use data_plane ebpf"
 

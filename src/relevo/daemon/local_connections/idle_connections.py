@@ -29,6 +29,7 @@ from relevo.host.network.listening_ports import open_tcp_connections
 from relevo.model import Configuration, Protocol
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.local_connections import LocalConnection, services_with_resets
+from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind
 from relevo.model.service_table import Connection
 from relevo.node.local_connections.connection_table import MAX_CONNECTIONS
@@ -111,7 +112,7 @@ class IdleConnections(Component):
                 for service, entry in entries
                 if entry.state == "ESTABLISHED" and {(service, entry.server.formatted(Protocol.TCP)), (service, "")} & returned
             ]
-            if self.daemon.plane.name == "proxy":
+            if self.daemon.plane.name == PlaneName.PROXY:
                 await in_daemon_thread(partial(_provoke_server_sockets, kept))
             else:
                 await self._after_return.probe(_clients(kept))
@@ -127,7 +128,7 @@ class IdleConnections(Component):
             started_at = time.monotonic()
             self._has_reloaded.clear()
             try:
-                due = await self._probe_expired(due) if self.daemon.plane.name != "proxy" else {}
+                due = await self._probe_expired(due) if self.daemon.plane.name != PlaneName.PROXY else {}
             except NoResponse:  # the balancer process is starting, or is reported as a problem of its own
                 await asyncio.sleep(MIN_INTERVAL_S)
                 continue

@@ -28,7 +28,9 @@ from relevo.host.network.route_lookup import route_to
 from relevo.host.sockets.abort_socket import abort_sockets, list_sockets
 from relevo.model.ended_connections import SequenceNumbers
 from relevo.model.local_connections import LocalConnection, ResetScope
+from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.local_connections.connection_table import MAX_CONNECTIONS, ConnectionTable
 from relevo.observe.health import other_masters
 from relevo.observe.snapshot import Snapshot
@@ -119,7 +121,7 @@ class ReleasedVips:
 
     async def _forwarded(self, addresses: Iterable[str], scope: ResetScope) -> list[LocalConnection]:
         """With connection sync, ``daemon.balancer.handover_resets`` ends the connections that cannot move."""
-        if self._daemon.configuration.global_defs.lvs_sync_daemon is not None and self._daemon.plane.name != "proxy":
+        if self._daemon.configuration.global_defs.lvs_sync_daemon is not None and self._daemon.plane.name != PlaneName.PROXY:
             return []
         try:
             served = (address for address in addresses if address in scope.forwarded_ports)
@@ -153,7 +155,7 @@ class ReleasedVips:
 def _has_other_master(name: str, snapshot: Snapshot) -> bool:
     """Without a carrier, only the hellos on another link show a master."""
     for instance in snapshot.vrrp.instances:
-        if instance.name == name and instance.state != "MASTER":
+        if instance.name == name and instance.state != VrrpState.MASTER:
             return bool(instance.master_address or other_masters(instance, snapshot))
     return False
 

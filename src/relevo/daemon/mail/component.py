@@ -15,6 +15,7 @@ from relevo.daemon.host_checks import list_references
 from relevo.daemon.mail.pending_alerts import PendingAlerts
 from relevo.daemon.worker_component import WorkerGivenUp
 from relevo.model import Configuration
+from relevo.model.plane_name import PlaneName
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.vrrp.effects import InstanceChanged
 
@@ -41,7 +42,7 @@ class AlertsComponent(Component):
         self._fifos.configure(configuration.global_defs)
         if self.daemon.starting:
             self.pending_alerts.recover()
-            if configuration.virtual_servers and self.daemon.plane.name == "ipvs":
+            if configuration.virtual_servers and self.daemon.plane.name == PlaneName.IPVS:
                 self._notifier.hold(FIRST_TABLE_TIMEOUT_S)
         else:
             self.dispatcher.repeat_states()

@@ -49,6 +49,7 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.process import PlaneAtStop
 from relevo.model.readiness import AttachmentChanged, HostReadiness
 from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.command_exchange import SendCommand
 from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.cluster.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
@@ -229,7 +230,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         """Record the state that a replacement worker needs, and broadcast the message."""
         match message:
             case InstanceChanged(name=name, state=state):
-                if state == "MASTER":
+                if state == VrrpState.MASTER:
                     self.masters.add(name)
                     self.handed_over.discard(name)  # the instance had to take over again
                 else:

@@ -20,6 +20,7 @@ from relevo.daemon.trackers import TrackersComponent
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.hello_exchange import StepDownReasons
 from relevo.node.trackers import Trackers
 from relevo.node.vrrp.effects import InstanceChanged
@@ -181,7 +182,7 @@ class FailoverReasons:
 
     def annotate_transition(self, change: InstanceChanged) -> InstanceChanged:
         instance = self._instances.get(change.name)
-        reason = self._take_over(change, instance) if change.state == "MASTER" and instance else self._step_down(change)
+        reason = self._take_over(change, instance) if change.state == VrrpState.MASTER and instance else self._step_down(change)
         self._reasons[change.name] = (change.reason, reason)
         return replace(change, reason=reason)
 
@@ -199,7 +200,7 @@ class FailoverReasons:
 
 
 def _cause_for_peers(state: str, reason: Reason) -> Reason:
-    if state == "FAULT":
+    if state == VrrpState.FAULT:
         return Reason(ReasonKind.FAULTED, (reason,))
     if state == "DELETED":
         return Reason(ReasonKind.REMOVED)

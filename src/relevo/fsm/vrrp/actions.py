@@ -44,7 +44,6 @@ from relevo.fsm.vrrp.states_and_inputs import (
     SendAdvert,
     StallDetected,
     Start,
-    State,
     Stop,
     SuccessorSeen,
     Symbol,
@@ -57,6 +56,7 @@ from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, ReasonKind, join_reasons
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
 MIN_INTERVAL_S: Final = 0.01
@@ -95,7 +95,7 @@ class Actions:
         self.hold_until = 0.0  # no takeover before this time (keepalived.conf(5), "vrrp_startup_delay")
 
         # In every state.
-        self.state = State.INIT
+        self.state = VrrpState.INIT
         self.since = 0.0
         self.reason = Reason(ReasonKind.NOT_STARTED)
         self.counters = Counters()
@@ -157,7 +157,7 @@ class Actions:
     @property
     def has_addresses(self) -> bool:
         """Whether this node must hold the VIPs now."""
-        return self.state in (State.MASTER, State.LEAVING, State.HANDING_OVER)
+        return self.state in (VrrpState.MASTER, VrrpState.LEAVING, VrrpState.HANDING_OVER)
 
     @property
     def cannot_serve(self) -> bool:
@@ -167,7 +167,7 @@ class Actions:
     @property
     def takeover_due(self) -> float | None:
         """When this backup takes over from a master that has resigned or that it preempts; 0 if it only waits for its group."""
-        if self.state is not State.BACKUP or not (self._resigned_master or self._preempt_reason):
+        if self.state is not VrrpState.BACKUP or not (self._resigned_master or self._preempt_reason):
             return None
         return 0.0 if self._group_request_pending else self._master_down_at
 
@@ -199,7 +199,7 @@ class Actions:
         """Apply the new skew time to the current wait, as keepalived does, so that the best backup still takes over first."""
         previous_skew_s = self.skew_s()
         self.priority = priority
-        if self.state is not State.BACKUP or self._early_reason or self._stalls:  # these two waits contain no skew time
+        if self.state is not VrrpState.BACKUP or self._early_reason or self._stalls:  # these two waits contain no skew time
             return
         change_s = self.skew_s() - previous_skew_s
         self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self._master_down_at + change_s))
@@ -216,13 +216,13 @@ class Actions:
 
     def start(self, event: Start, now: float) -> list[Effect]:
         if self.faults:
-            return self._enter(State.FAULT, now, self._fault_reason())
+            return self._enter(VrrpState.FAULT, now, self._fault_reason())
         if event.resume:
             return self._become_master(now, Reason(ReasonKind.RESUMED))
         need_not_wait = self._starts_as_owner and self.preemption.plane_ready
         if need_not_wait and now >= self.hold_until:
             return self._become_master(now, Reason(ReasonKind.OWNER))
-        effects = self._enter(State.BACKUP, now, Reason(ReasonKind.STARTED), remark=" (init)")
+        effects = self._enter(VrrpState.BACKUP, now, Reason(ReasonKind.STARTED), remark=" (init)")
         if need_not_wait:
             self._timers.set(Symbol.MASTER_DOWN_TIMER, self.hold_until)
         else:
@@ -241,21 +241,21 @@ class Actions:
         return self.priority == PRIORITY_OWNER and self.instance.starts_as_master
 
     def stop(self, _: object, now: float) -> list[Effect]:
-        return self._enter(State.INIT, now, Reason(ReasonKind.STOPPED))
+        return self._enter(VrrpState.INIT, now, Reason(ReasonKind.STOPPED))
 
     def leave(self, stop: Stop, now: float) -> list[Effect]:
         """Begin to stop as master: send priority 0, but keep the VIPs until the new master advertises."""
         if not stop.resign:
             return self.release(stop, now)
-        self._wait_for_new_master(State.LEAVING, self._leaving_wait_s(), now)
-        return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority"), Handover(State.INIT)]
+        self._wait_for_new_master(VrrpState.LEAVING, self._leaving_wait_s(), now)
+        return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority"), Handover(VrrpState.INIT)]
 
     def leave_during_failover(self, _: object, now: float) -> list[Effect]:
         """Turn a planned failover into a stop. A second priority 0 would restart the skew time of the backups."""
-        self.state = State.LEAVING
+        self.state = VrrpState.LEAVING
         self.counters.released_master += 1
         self._timers.set(Symbol.LEAVE_TIMER, now + self._leaving_wait_s())
-        return [Handover(State.INIT)]
+        return [Handover(VrrpState.INIT)]
 
     def _leaving_wait_s(self) -> float:
         return min(self.instance.advert_interval_s, MAX_LEAVING_S)
@@ -264,31 +264,31 @@ class Actions:
         return [SuccessorSeen(), *self.release(received, now)] if now >= self._earliest_takeover_at else []
 
     def release(self, _: object, now: float) -> list[Effect]:
-        return self._enter(State.INIT, now, Reason(ReasonKind.STOPPED), before=State.MASTER)
+        return self._enter(VrrpState.INIT, now, Reason(ReasonKind.STOPPED), before=VrrpState.MASTER)
 
     def fail(self, _: object, now: float) -> list[Effect]:
-        effects = self._resign() if self.state is State.MASTER else []  # a planned failover has already sent priority 0
+        effects = self._resign() if self.state is VrrpState.MASTER else []  # a planned failover has already sent priority 0
         instance = self.instance
         # Only with unicast, where keepalived's advert waits for the neighbour's MAC address and so survives a short loss.
         # A loss that was tolerated first is no longer short.
         is_lost = Fault(FaultKind.INTERFACE_DOWN, instance.interface) in self.faults and not self.tolerates_carrier_loss
         if effects and instance.unicast_peers and is_lost:
             self._resend_resignation_until = now + (instance.down_timer_adverts - 1) * instance.advert_interval_s
-        before = State.MASTER if self.has_addresses else self.state  # HANDING_OVER is reported as MASTER
-        return [*effects, *self._enter(State.FAULT, now, self._fault_reason(), before=before)]
+        before = VrrpState.MASTER if self.has_addresses else self.state  # HANDING_OVER is reported as MASTER
+        return [*effects, *self._enter(VrrpState.FAULT, now, self._fault_reason(), before=before)]
 
     def recover(self, _: object, now: float) -> list[Effect]:
         effects = self._send_advert(PRIORITY_STOP) if now < self._resend_resignation_until else []
         self._resend_resignation_until = 0.0
-        effects += self._enter(State.BACKUP, now, Reason(ReasonKind.RECOVERED))
+        effects += self._enter(VrrpState.BACKUP, now, Reason(ReasonKind.RECOVERED))
         self._await_master(now)
         return effects
 
     def restart_as_backup(self, event: Restart, now: float) -> list[Effect]:
         """Restart as a backup without a known master, because the router's identity has changed."""
-        effects = self._resign() if self.state is State.MASTER else []
-        if self.state is not State.BACKUP:
-            effects += self._enter(State.BACKUP, now, event.reason, before=State.MASTER)
+        effects = self._resign() if self.state is VrrpState.MASTER else []
+        if self.state is not VrrpState.BACKUP:
+            effects += self._enter(VrrpState.BACKUP, now, event.reason, before=VrrpState.MASTER)
         else:
             self._forget_master(now)
         self._await_master(now)
@@ -478,7 +478,7 @@ class Actions:
         self._defence.record_takeover(now, after_timeout=had_master and not (self._resigned_master or self._preempt_reason))
         self._outranks_until = now + ROUND_TRIP_S if self._outranks_master else -math.inf
         effects: list[Effect] = [*self._send_advert(self.election_priority(now)), Announce(garp.repeat), *lines]
-        effects += self._enter(State.MASTER, now, reason)
+        effects += self._enter(VrrpState.MASTER, now, reason)
         self.master_address, self.master_priority = self.own_address, self.priority
         self._garp_count = garp.repeat
         self._start_master_timers(now)
@@ -630,12 +630,12 @@ class Actions:
         return ReasonKind.SERVICE_NOT_CONFIRMED
 
     def step_down_with_group(self, _: object, now: float) -> list[Effect]:
-        self.preemption.suppressed |= self.state is State.HANDING_OVER  # another member has seen the new master first
+        self.preemption.suppressed |= self.state is VrrpState.HANDING_OVER  # another member has seen the new master first
         return self._become_backup(now, Reason(ReasonKind.WITH_GROUP))
 
     def _become_backup(self, now: float, reason: Reason, received: AdvertReceived | None = None) -> list[Effect]:
         self.counters.released_master += 1
-        effects = self._enter(State.BACKUP, now, reason, before=State.MASTER)
+        effects = self._enter(VrrpState.BACKUP, now, reason, before=VrrpState.MASTER)
         if received is not None:
             self._adopt_master(received, now)
         self._await_master(now)
@@ -728,9 +728,9 @@ class Actions:
         return [*self._send_advert(self.priority), *self._send_advert(PRIORITY_STOP)]
 
     def begin_failover(self, event: BeginFailover, now: float) -> list[Effect]:
-        self._wait_for_new_master(State.HANDING_OVER, max(self.failover_wait_s(), event.group_wait_s), now)
+        self._wait_for_new_master(VrrpState.HANDING_OVER, max(self.failover_wait_s(), event.group_wait_s), now)
         sent = Log(f"({self.instance.name}) sent 0 priority for a planned failover")
-        return [*self._send_advert(PRIORITY_STOP), sent, Handover(State.BACKUP)]
+        return [*self._send_advert(PRIORITY_STOP), sent, Handover(VrrpState.BACKUP)]
 
     def finish_failover(self, received: AdvertReceived, now: float) -> list[Effect]:
         if now < self._earliest_takeover_at:
@@ -740,7 +740,7 @@ class Actions:
 
     def abort_failover(self, _: object, now: float) -> list[Effect]:
         """Stay master. This is no transition, because the router has kept its VIPs; only the notify scripts must run again."""
-        self.state = State.MASTER
+        self.state = VrrpState.MASTER
         self._timers.clear()
         self._start_master_timers(now)
         # A backup whose adverts do not arrive may have announced the VIPs. The delay lets a late advert arrive first.
@@ -754,7 +754,7 @@ class Actions:
             self._timers.set(Symbol.DEFEND_TIMER, self._defence.yields_until)
         text = f"({self.instance.name}) WARNING - planned failover aborted, no other router took over: staying master"
         aborted = Incident(text, kind=IncidentKind.CONTINUED)
-        return [*self._send_advert(self.priority), aborted, Handover(State.MASTER), HeartbeatStatusChanged()]
+        return [*self._send_advert(self.priority), aborted, Handover(VrrpState.MASTER), HeartbeatStatusChanged()]
 
     def suppress_preemption(self, _: object, now: float) -> list[Effect]:
         self.preemption.suppressed = True
@@ -768,7 +768,7 @@ class Actions:
 
     # -- shared ------------------------------------------------------------------------------------------------
 
-    def _wait_for_new_master(self, state: State, wait_s: float, now: float) -> None:
+    def _wait_for_new_master(self, state: VrrpState, wait_s: float, now: float) -> None:
         """Enter LEAVING or HANDING_OVER, which keep the VIPs until the new master advertises or the leave timer fires."""
         version, interval_s = self.instance.version, self.instance.advert_interval_s
         # An advert that arrives within the shortest skew time was sent before our priority 0 was received.
@@ -796,14 +796,16 @@ class Actions:
             self.counters.priority_zero_sent += 1
         return [SendAdvert(priority)]
 
-    def _enter(self, state: State, now: float, reason: Reason, *, before: State | None = None, remark: str = "") -> list[Effect]:
+    def _enter(
+        self, state: VrrpState, now: float, reason: Reason, *, before: VrrpState | None = None, remark: str = ""
+    ) -> list[Effect]:
         """Change the state and cancel all timers. ``before`` overrides the reported previous state: LEAVING shows as MASTER."""
         before = self.state if before is None else before
         self.state, self.since, self.reason, self.is_offering = state, now, reason, False
         self._forget_master(now)
         self._timers.clear()
         effects: list[Effect] = []
-        if state is not State.INIT:
+        if state is not VrrpState.INIT:
             effects.append(Log(f"({self.instance.name}) Entering {state} STATE{remark}"))
         return [*effects, Transition(before, state, reason)]
 

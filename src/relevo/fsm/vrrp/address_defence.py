@@ -11,6 +11,8 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from relevo.backoff import next_delay
+
 
 class AddressDefence:
     """The backoff of one virtual router's announcements during an address conflict."""
@@ -54,7 +56,7 @@ class AddressDefence:
     def record_announcement(self, now: float) -> None:
         self._announced_last = True
         self._pause_ends_at = now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, self.MAX_DELAY_S)
+        self._pause_s = next_delay(self._pause_s, self.MAX_DELAY_S)
 
     def _touch(self, now: float) -> None:
         """Continue the current conflict, or begin a new one if the last ended long ago."""

@@ -52,11 +52,11 @@ from relevo.fsm.vrrp.states_and_inputs import (
     SetSynced,
     StallDetected,
     Start,
-    State,
     Stop,
     Symbol,
     VipClaimed,
 )
+from relevo.model.vrrp_state import VrrpState
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
 _SYMBOL_BY_TYPE: Final = {
@@ -75,15 +75,15 @@ _SYMBOL_BY_TYPE: Final = {
 _ADVERTS: Final = (Symbol.ADVERT_ZERO, Symbol.ADVERT_HIGHER, Symbol.ADVERT_LOWER)
 _GROUP: Final = (Symbol.GROUP_MASTER, Symbol.GROUP_BACKUP)
 
-INIT: Final = State.INIT
-BACKUP: Final = State.BACKUP
-MASTER: Final = State.MASTER
-FAULT: Final = State.FAULT
-LEAVING: Final = State.LEAVING
-HANDING_OVER: Final = State.HANDING_OVER
+INIT: Final = VrrpState.INIT
+BACKUP: Final = VrrpState.BACKUP
+MASTER: Final = VrrpState.MASTER
+FAULT: Final = VrrpState.FAULT
+LEAVING: Final = VrrpState.LEAVING
+HANDING_OVER: Final = VrrpState.HANDING_OVER
 
 
-def classify_advert(received: AdvertReceived, state: State, priority: int, own_address: str) -> Symbol:
+def classify_advert(received: AdvertReceived, state: VrrpState, priority: int, own_address: str) -> Symbol:
     """Return the symbol of an advert. Between masters of equal priority, the higher address wins (RFC 9568 §6.4.3)."""
     theirs = received.advert.priority
     if theirs == PRIORITY_STOP:
@@ -98,7 +98,7 @@ def classify_advert(received: AdvertReceived, state: State, priority: int, own_a
 class VrrpMachine(Actions):
     """A virtual router: the transition table and the code that executes it. For a timer, the action's input is ``None``."""
 
-    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[Actions, Any, float], list[Effect]]]] = {
+    TRANSITIONS: ClassVar[Table[VrrpState, Symbol, Callable[[Actions, Any, float], list[Effect]]]] = {
         # INIT: before the start, and after the stop.
         (INIT, Symbol.START): Rule(Actions.start, (BACKUP, MASTER, FAULT)),
         **ignored(INIT, Symbol.STOP, Symbol.FAIL, Symbol.RECOVER, Symbol.CLAIM, Symbol.PLANE_READY, *_ADVERTS, *_GROUP),

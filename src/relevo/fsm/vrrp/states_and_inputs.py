@@ -10,20 +10,8 @@ from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import Fault
 from relevo.model import VrrpInstance
 from relevo.model.reason import Reason
+from relevo.model.vrrp_state import VrrpState
 from relevo.wire.vrrp import Advert
-
-
-class State(enum.StrEnum):
-    """The states of RFC 9568 §6.4, keepalived's FAULT, and two of Relevo's own."""
-
-    INIT = "INIT"
-    BACKUP = "BACKUP"
-    MASTER = "MASTER"
-    FAULT = "FAULT"
-    LEAVING = "LEAVING"
-    """The router has sent priority 0, and keeps its VIPs until the new master sends an advert."""
-    HANDING_OVER = "HANDING_OVER"
-    """Like LEAVING, but for a planned failover. It ends in BACKUP, or in MASTER if no router takes over."""
 
 
 class Symbol(enum.StrEnum):
@@ -127,7 +115,7 @@ class ImmediateTakeover(msgspec.Struct, frozen=True):
 class GroupCommand(msgspec.Struct, frozen=True):
     """The sync group commands a state: MASTER or BACKUP."""
 
-    state: State
+    state: VrrpState
 
 
 class BeginFailover(msgspec.Struct, frozen=True):
@@ -214,15 +202,15 @@ class Announce(msgspec.Struct, frozen=True):
 class Transition(msgspec.Struct, frozen=True):
     """The router changed state, because of ``reason``; see also ``VrrpMachine.has_addresses``."""
 
-    before: State
-    after: State
+    before: VrrpState
+    after: VrrpState
     reason: Reason
 
 
 class Handover(msgspec.Struct, frozen=True):
     """A master that keeps its VIPs is now heading for ``target``: INIT or BACKUP, or MASTER after an aborted planned failover."""
 
-    target: State
+    target: VrrpState
 
 
 class SuccessorSeen(msgspec.Struct, frozen=True):

@@ -25,6 +25,7 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.steps.expectations import SLACK_S, Expectations, ExpectedMail
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, RealServer, VirtualServer
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 FIRST_CLIENT: Final = 10_000
@@ -111,7 +112,7 @@ class Context:
         for director in self.expectations.directors:
             with contextlib.suppress(ControlError):
                 instances = self.cluster.snapshot(director).vrrp.instances
-                if tested <= {instance.name for instance in instances if instance.state == "MASTER"}:
+                if tested <= {instance.name for instance in instances if instance.state == VrrpState.MASTER}:
                     return director
         return None
 

@@ -15,6 +15,7 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Service, is_fwmark_service, service_kind, uses_ipv6
 from relevo.model import Check, Endpoint, Forwarding, Protocol, RealServer, VirtualServer, VrrpInstance
 from relevo.model.vrrp import SyncGroup
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.balancer.checks.schedule_checks import FIRST_CHECK_S
 
 SLACK_S: Final = 3.0
@@ -206,7 +207,7 @@ class ExpectedMail:
 
     def transition(self, director: Host, state: str, together_with: Sequence[str] = ()) -> None:
         """Expect the emails of instances that enter ``state`` or ``STOP``, in one group with the subjects ``together_with``."""
-        if state == "MASTER":
+        if state == VrrpState.MASTER:
             self.were_master.add(director.name)
         self.group(director, [*self._instance_subjects(director, state), *together_with])
 

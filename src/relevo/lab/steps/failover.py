@@ -27,6 +27,7 @@ from relevo.lab.steps.expectations import SLACK_S
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, VrrpInstance, VrrpScript
 from relevo.model.service_table import SyncRole
+from relevo.model.vrrp_state import VrrpState
 
 OPEN_CONNECTIONS: Final = 20
 """Number of connections that each step keeps open, to count how many are lost."""
@@ -222,7 +223,7 @@ class FailoverSteps(Steps):
 
     def _is_backup(self, director: Host) -> bool:
         snapshot = self.context.snapshots().get(director.name)
-        return snapshot is not None and {instance.state for instance in snapshot.vrrp.instances} == {"BACKUP"}
+        return snapshot is not None and {instance.state for instance in snapshot.vrrp.instances} == {VrrpState.BACKUP}
 
     def _has_fault(self, director: Host) -> bool:
         return any(instance.faults for instance in self.cluster.snapshot(director).vrrp.instances)

@@ -16,9 +16,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relevo.fsm.vrrp import State
 from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.cluster.section_digests import SectionDigests
 from relevo.node.vrrp.shared_context import VrrpContext
@@ -94,7 +94,7 @@ class HelloSender:
             **asdict(services),
             **asdict(self.health),
             routes=len(services.announced),
-            masters=tuple(sorted(name for name, router in routers.items() if router.machine.state is State.MASTER)),
+            masters=tuple(sorted(name for name, router in routers.items() if router.machine.state is VrrpState.MASTER)),
             departures=tuple(StepDownReport(vrids, reason, now - at) for vrids, reason, at in step_downs),
             ending=self.step_down.ending,
             heartbeats=bool(configuration.vrrp_instances),

@@ -11,6 +11,7 @@ from typing import Final
 
 from relevo.fsm.events import QuorumChanged
 from relevo.model import Check, Endpoint, ServiceKey
+from relevo.model.config_diff import changed_settings
 from relevo.model.port_ranges import equivalent_endpoints
 from relevo.model.reload import Step, StepAction
 from relevo.model.scheduling import Trait, has_trait
@@ -30,7 +31,6 @@ from relevo.model.subject import Subject, SubjectKind
 from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.service_pools import Services
-from relevo.node.plan.settings import changed_settings
 from relevo.schedulers.remap_estimate import moved_share
 
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from relevo.model import Trackers, TrackFile, TrackProcess, VrrpScript
+from relevo.model.config_diff import changed_settings
 from relevo.model.reload import Changes, Step, StepAction, changes
-from relevo.node.plan.settings import changed_settings
 
 NamedTracker = TypeVar("NamedTracker", VrrpScript, TrackFile, TrackProcess)
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from copy import deepcopy
 
 from relevo.model.reload import Step, StepAction
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import (
     AddAddress,
     AddLink,
@@ -82,7 +83,7 @@ def _vrrp_step(before: EngineBefore, effect: Effect, added: set[str], network: N
         case RemoveRoute(entry=entry):
             return Step(StepAction.REMOVE_ROUTE, str(entry))
         case InstanceChanged(name=name, state=state, reason=reason):
-            steps_down = name in before.masters and state != "MASTER"
+            steps_down = name in before.masters and state != VrrpState.MASTER
             breaks = "no node is master until another takes over" if steps_down else ""
             return Step(StepAction.CHANGE_STATE, name, f"{state}: {reason}", breaks)
         case GroupChanged(name=name, state=state):

@@ -16,11 +16,11 @@ import msgspec
 
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.fsm.vrrp import State
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Probes, Schedule
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.inputs import AddressClaimed
@@ -113,7 +113,7 @@ class AddressConflicts:
         """Forget the conflicts of the virtual routers that are no longer master."""
         routers = self._context.routers
         names = [name for kind, name in self._conflicts if kind is Kind.TWO_MASTERS]
-        demoted = [name for name in names if name not in routers or routers[name].machine.state is not State.MASTER]
+        demoted = [name for name in names if name not in routers or routers[name].machine.state is not VrrpState.MASTER]
         return [effect for name in demoted for effect in self._forget(Kind.TWO_MASTERS, name)]
 
     def deadline(self) -> float | None:

@@ -20,8 +20,8 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, GarpPace
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.router import Router
 
 MAX_BACKGROUND_PER_S: Final = 5
@@ -115,9 +115,9 @@ class ArpPace:
 
 def _takes_over_within(router: Router, seconds: float, now: float) -> bool:
     machine = router.machine
-    if machine.state is State.MASTER:
+    if machine.state is VrrpState.MASTER:
         return machine.since == now  # its first announcement follows in the next step
-    if machine.state is not State.BACKUP:
+    if machine.state is not VrrpState.BACKUP:
         return False
     # The master-down timer is always this close if the adverts are frequent. Probes would then never be sent.
     if seconds >= machine.master_down_s() - machine.master_interval_s:

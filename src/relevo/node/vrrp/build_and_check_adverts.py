@@ -13,8 +13,9 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State, VrrpMachine
+from relevo.fsm.vrrp import VrrpMachine
 from relevo.model import AuthHmac, VrrpInstance
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.auth_hmac import HmacAuthenticator
 from relevo.wire import ah, auth_hmac
 from relevo.wire import vrrp as wire
@@ -30,7 +31,9 @@ class AdvertCodec:
         """Whether the source address of adverts is a VIP or is not on this host, so that another node may send from it too."""
         self._machine = machine
         self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master repeats the same advert
-        self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last accepted advert, and the state at that time
+        self._last: tuple[bytes, Envelope, Advert, VrrpState] | None = (
+            None  # the last accepted advert, and the state at that time
+        )
         self._sequence = 0  # the last AH sequence number sent or received: a new master continues from its predecessor's
         self._identification = 0  # in the IP header of the last packet with AH
         self._trailer = b""  # the signature of the advert that is being sent
@@ -139,7 +142,7 @@ class AdvertCodec:
         """Return the source that identifies ``advert`` as this router's own, looped back by the network; empty for none."""
         machine = self._machine
         # A master that is handing over has sent only priority 0, and the new master may have the same priority as this one.
-        sent = (machine.priority, wire.PRIORITY_STOP) if machine.state is State.MASTER else (wire.PRIORITY_STOP,)
+        sent = (machine.priority, wire.PRIORITY_STOP) if machine.state is VrrpState.MASTER else (wire.PRIORITY_STOP,)
         could_be_ours = machine.has_addresses and advert.priority in sent
         return machine.own_address if could_be_ours or not self.has_nonlocal_source else ""
 

@@ -18,11 +18,11 @@ from typing import ClassVar, Final
 from relevo.fsm import vrrp
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
-from relevo.fsm.vrrp import State
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import SubjectKind, owners
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.socket_flood_guard import SAMPLE, FloodGuard
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.address_conflicts import AddressConflicts
@@ -123,7 +123,7 @@ class PacketReceiver:
             text = f"Accepting adverts from {source}, which is not a unicast_peer; set check_unicast_src to drop them"
             effects.append(Incident(f"({router.instance.name}) {text}", kind=IncidentKind.ADVICE))
         # The state machine has processed the advert and has not stepped down.
-        if sender_is_master and router.machine.state is State.MASTER:
+        if sender_is_master and router.machine.state is VrrpState.MASTER:
             effects += self.conflicts.record_advert(router, source, advert.interval_s, now)
         elif sender_is_master:
             router.address_failures.record_other_master(router.instance, now)
@@ -202,7 +202,7 @@ class PacketReceiver:
         if router.instance.address_provider is not None:
             return []  # a former master keeps the VIPs until the provider has moved them
         claimed = vrrp.VipClaimed(claim.address, claim.hardware_address, claim.announced)
-        if router.machine.state is not State.MASTER:
+        if router.machine.state is not VrrpState.MASTER:
             return self._routers.feed(router, claimed, now)
         is_periodic = self._vip_probes.is_reply(claim) and not self.conflicts.is_probing(claim)
         self._vip_probes.record_claim(claim, router.local_source, now)

@@ -8,11 +8,11 @@ from __future__ import annotations
 import msgspec
 
 from relevo.fsm.reporting import Reportable
-from relevo.fsm.vrrp import State
 from relevo.model import VirtualLink
 from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.wire.cluster.heartbeat import InstanceStatus
 
@@ -364,6 +364,6 @@ Effect = (
 )
 
 
-def state_name(state: State) -> str:
+def state_name(state: VrrpState) -> str:
     """Return the name of a state in scripts and emails."""
-    return "STOP" if state is State.INIT else state.value
+    return "STOP" if state is VrrpState.INIT else state.value

@@ -17,9 +17,9 @@ from typing import Final, get_args
 
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import Reportable
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration
 from relevo.model.extensions import Extension
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.component import Component
 from relevo.node.vrrp import inputs as observation
 from relevo.node.vrrp.arp_prober import ArpProber
@@ -145,7 +145,7 @@ class VrrpEngine:
     @property
     def finished(self) -> bool:
         """Whether a stop is complete."""
-        return self.context.stopping and all(router.machine.state is State.INIT for router in self.routers.values())
+        return self.context.stopping and all(router.machine.state is VrrpState.INIT for router in self.routers.values())
 
     @property
     def link_settings(self) -> dict[tuple[int, rtnetlink.Ipv4Setting], int]:
@@ -344,7 +344,7 @@ class EffectBuffer:
                 needs_confirmation = True
             elif not isinstance(effect, Change):
                 effects.append(effect)
-            elif effect.state == State.MASTER:
+            elif effect.state == VrrpState.MASTER:
                 self._add_pending(effect)
                 needs_confirmation = True
             elif self._is_new(effect):

@@ -15,9 +15,9 @@ from typing import ClassVar, Final, NamedTuple
 import msgspec
 
 from relevo.fsm.base import earliest
-from relevo.fsm.vrrp import State
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import IncidentKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.arp_pace import PaceKey, Traffic
 from relevo.node.vrrp.effects import Effect, SendGarp
 from relevo.node.vrrp.inputs import AnnouncementFailed, InterfaceAddress, NetworkState
@@ -178,7 +178,7 @@ class GarpScheduler:
         router = self._context.routers.get(queued.router)
         if router is None:
             return False
-        return router.machine.state is State.BACKUP if queued.is_source else router.machine.has_addresses
+        return router.machine.state is VrrpState.BACKUP if queued.is_source else router.machine.has_addresses
 
     def expire(self, now: float) -> list[Effect]:
         effects: list[Effect] = []

@@ -19,12 +19,12 @@ import msgspec
 from relevo.fsm.base import NextUpdate
 from relevo.fsm.evidence import BACK_OFF_RESET_S, BACK_OFF_S, TOLERATED_S
 from relevo.fsm.reporting import RaiseProblem
-from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.model.trackers import PassesOn
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.inputs import Observation, TrackersStalled
 from relevo.node.vrrp.router import Router
@@ -82,7 +82,7 @@ class LocalServices:
         router.suspicion_s = min((each.suspicion_s for each in down or services if each.value == 0 or each.is_falling), default=0)
         router.may_fail_again = bool(down) and all(each.suspicion_s and not each.is_hung for each in down)
         backs_off = False
-        if router.may_fail_again and machine.state is State.MASTER and not is_unknown:
+        if router.may_fail_again and machine.state is VrrpState.MASTER and not is_unknown:
             backs_off = not self._update.has_passed(history.backs_off_until, now)
         machine.service_failed = (is_unknown or bool(down)) and not backs_off
 
@@ -90,7 +90,7 @@ class LocalServices:
         history.working_since = math.inf if is_failing else min(history.working_since, now)
         is_late = any(service.is_late for service in services)
         machine.preemption.service_failing = is_failing or is_late or not self._has_worked_long_enough(router, history, now)
-        if machine.state is State.MASTER:
+        if machine.state is VrrpState.MASTER:
             history.suspected_master = machine.own_address if machine.service_failed and router.may_fail_again else ""
         return _report(router, history, down[0], now) if backs_off else []
 
@@ -113,7 +113,7 @@ class LocalServices:
     def _is_peer_suspected(self, router: Router, history: _History) -> bool:
         """Adverts do not show why a master offers the VIPs, so any offer counts unless heartbeats give another cause."""
         machine = router.machine
-        if machine.state is not State.BACKUP:
+        if machine.state is not VrrpState.BACKUP:
             return False
         for status in self._context.live_statuses(router):
             if status.source == machine.master_address and status.may_fail_again is not None:

@@ -16,11 +16,11 @@ from relevo.fsm.base import NextUpdate
 from relevo.fsm.evidence import TOLERATED_S, Evidence
 from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.heartbeat import ECHO_TOLERANCE_S
-from relevo.fsm.vrrp import State
 from relevo.fsm.writer_transitions import SERVER_TRANSITIONS, ServerSymbol, next_eligibility
 from relevo.model.single_writer import Eligibility
 from relevo.model.trackers import PassesOn
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect, OutdatedPrimaries
 from relevo.node.vrrp.inputs import FailoverRequested, Observation
 from relevo.node.vrrp.router import Router
@@ -86,7 +86,7 @@ class PrimaryEligibility:
             return ServerSymbol.STOPPED
         if name not in self._passes_since:
             return None
-        if state is State.MASTER:
+        if state is VrrpState.MASTER:
             return ServerSymbol.IS_WRITER
         eligibility = self._eligibility.get(name, Eligibility.UNKNOWN)
         if (eligibility, ServerSymbol.BESIDE_WRITER) not in SERVER_TRANSITIONS:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
-from relevo.fsm.vrrp import State
 from relevo.model.extensions import Extension
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.peer_table import sanitised
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, HostProbed
@@ -47,7 +47,7 @@ class PeerProbes:
         context, unicast, self._previous = self._context, set[Host](), set()
         for router in context.routers.values():
             instance, machine = router.instance, router.machine
-            if machine.state is not State.MASTER or instance.transport.udp_port:
+            if machine.state is not VrrpState.MASTER or instance.transport.udp_port:
                 continue
             unicast.update((instance.interface, address) for address in instance.unicast_peers)
             is_of_macvlan = instance.is_ipv6 and bool(instance.advert_link)  # its address exists only in MASTER state

@@ -18,13 +18,13 @@ from msgspec.structs import replace
 from relevo.fsm.base import earliest
 from relevo.fsm.evidence import tolerated_carrier_loss_s
 from relevo.fsm.reporting import Incident, RaiseProblem
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, LinkDelay, VirtualAddress, VrrpInstance
 from relevo.model.extensions import Extension
 from relevo.model.link import Link
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.routes import Route, Rule
 from relevo.model.subject import Owners, Subject, SubjectKind, owners
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp import inputs, reconcile_routes
 from relevo.node.vrrp import reconcile_virtual_links as links
 from relevo.node.vrrp.effects import AddAddress, AddRoute, Effect, LocalAddresses, RemoveAddress, RemoveRoute, SetLinkDown
@@ -194,7 +194,7 @@ class NetworkReconciler:
         routers = list(context.routers.values())
         if context.stopping:
             kept = self._routers.kept
-            routers = [router for router in routers if router.machine.state is not State.INIT or router.instance.name in kept]
+            routers = [router for router in routers if router.machine.state is not VrrpState.INIT or router.instance.name in kept]
         # A link is also up while its router retries sending, because that advert is sent through the link.
         instances = [(router.instance, router.is_retrying_send or self._routers.has_addresses(router)) for router in routers]
         wanted = wanted_links(instances, context.configuration, context.network)
@@ -202,7 +202,9 @@ class NetworkReconciler:
         for operation in context.links.operations(context.network, wanted):
             context.network = links.expected_after(context.network, operation)
             effects.append(operation)
-        handing_over = [router.instance for router in routers if router.machine.state in (State.LEAVING, State.HANDING_OVER)]
+        handing_over = [
+            router.instance for router in routers if router.machine.state in (VrrpState.LEAVING, VrrpState.HANDING_OVER)
+        ]
         return effects + context.links.garp_operations(context.network, handing_over)
 
     def reconcile_network(self, now: float, *, finished: bool) -> list[Effect]:

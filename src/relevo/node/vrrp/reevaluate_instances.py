@@ -13,11 +13,11 @@ from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import GROUP_FAULT, Fault, FaultKind
 from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.tracker_weights import TrackingResult
-from relevo.fsm.vrrp import State
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect, InstanceNoticed
 from relevo.node.vrrp.reconcile_addresses import with_static_last
 from relevo.node.vrrp.router import Router
@@ -82,7 +82,7 @@ class InstanceEvaluator:
             return []
         before = group.state
         transitions = update_group_state(group, now, has_fault=has_fault)[-1:]  # one that starts in FAULT was never BACKUP
-        if group.state is State.BACKUP and self._routers.resume.issuperset(group.members):
+        if group.state is VrrpState.BACKUP and self._routers.resume.issuperset(group.members):
             transitions = []  # it is about to resume as master, so ``notify_backup`` must not run
         effects = self._routers.execute_commands(group, transitions, now)
         if group.state is not before:
@@ -93,10 +93,10 @@ class InstanceEvaluator:
         """Whether a new group waits with its members: no script must run for a state that none of them has."""
         if any(map(self._routers.stalled.is_listening, group.members)):
             return True
-        if group.state is not State.INIT or not self._routers.resume.isdisjoint(group.members):
+        if group.state is not VrrpState.INIT or not self._routers.resume.isdisjoint(group.members):
             return False
         routers = [self._context.routers[name] for name in group.members]
-        starting = all(router.machine.state is State.INIT for router in routers)
+        starting = all(router.machine.state is VrrpState.INIT for router in routers)
         return starting and any(self._context.tracker_values.pending_tracker(router.instance) for router in routers)
 
     def _priority(self, instance: VrrpInstance, states: Mapping[str, TrackingResult]) -> int:
@@ -113,8 +113,8 @@ class InstanceEvaluator:
         machine, name = router.machine, router.instance.name
         effects: list[Effect] = []
         if machine.priority != priority:
-            if machine.state is not State.INIT:  # the initial priority is not a change
-                if router.instance.notify_priority_changes and machine.state in (State.MASTER, State.BACKUP):
+            if machine.state is not VrrpState.INIT:  # the initial priority is not a change
+                if router.instance.notify_priority_changes and machine.state in (VrrpState.MASTER, VrrpState.BACKUP):
                     effects.append(InstanceNoticed(name, f"{machine.state}_PRIORITY", priority))
                 effects.append(Log(f"({name}) Changing effective priority from {machine.priority} to {priority}"))
             effects += self._routers.feed(router, vrrp.SetPriority(priority), now)
@@ -127,7 +127,7 @@ class InstanceEvaluator:
     def _start(self, now: float) -> list[Effect]:
         """Start the routers that have a socket or a fault, and that need not wait for a tracker or for a peer's advert."""
         effects: list[Effect] = []
-        starting = {name: router for name, router in self._context.routers.items() if router.machine.state is State.INIT}
+        starting = {name: router for name, router in self._context.routers.items() if router.machine.state is VrrpState.INIT}
         pending = {
             name: self._context.tracker_values.pending_tracker(router.instance)
             for name, router in starting.items()
@@ -151,7 +151,7 @@ class InstanceEvaluator:
         routers = self._context.routers
         effects: list[Effect] = []
         for group in self._routers.groups.machines.values():
-            if all(routers[name].machine.state is State.INIT for name in group.members):
+            if all(routers[name].machine.state is VrrpState.INIT for name in group.members):
                 effects += self._routers.report(group, sync_group.Symbol.STOP, "", now)
         return effects
 

@@ -20,12 +20,13 @@ from relevo.fsm.base import earliest
 from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.tracker_weights import TrackingResult, evaluate
-from relevo.fsm.vrrp import State, VrrpMachine
+from relevo.fsm.vrrp import VrrpMachine
 from relevo.model import VrrpInstance
 from relevo.model.link import Link
 from relevo.model.problem_kinds import IncidentKind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_OWNER, is_link_local
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.address_failures import AddressFailures
 from relevo.node.vrrp.build_and_check_adverts import AdvertCodec
 from relevo.node.vrrp.effects import CloseSocket, Effect, OpenSocket, SendPacket, SocketSpec
@@ -335,7 +336,7 @@ class Router:
 
         The state machine ignores adverts in FAULT. The status needs them, because clients are served while a master exists.
         """
-        if self.machine.state is not State.FAULT or now >= self._other_master_until or not self.last_adverts:
+        if self.machine.state is not VrrpState.FAULT or now >= self._other_master_until or not self.last_adverts:
             return self.machine.master_address, self.machine.master_priority
         source = max(self.last_adverts, key=self.last_adverts.__getitem__)
         _, priority = self.last_adverts[source]
@@ -344,7 +345,7 @@ class Router:
     def send(self, priority: int) -> list[SendPacket]:
         """Return the packets of one advert, one for each destination."""
         # The socket is reopened when the carrier returns, which is also when a previous master repeats its priority 0.
-        self._delays_priority_zero = not self.opened and priority == PRIORITY_STOP and self.machine.state is State.BACKUP
+        self._delays_priority_zero = not self.opened and priority == PRIORITY_STOP and self.machine.state is VrrpState.BACKUP
         if not self.opened:
             return []
         if self._reached_any():
@@ -360,7 +361,7 @@ class Router:
 
     def send_delayed(self) -> list[SendPacket]:
         """Return the advert that has waited for the socket, if the socket is open now."""
-        return self.send(PRIORITY_STOP) if self._delays_priority_zero and self.machine.state is State.BACKUP else []
+        return self.send(PRIORITY_STOP) if self._delays_priority_zero and self.machine.state is VrrpState.BACKUP else []
 
     def record_send_failure(self, destination: str, reason: str, now: float) -> None:
         """Record a packet that could not be sent."""
@@ -382,7 +383,7 @@ class Router:
         Without such an advert, it may be the only node that can serve the VIPs.
         """
         self._other_master_until = now + self.instance.down_timer_adverts * interval_s
-        if self.machine.state is not State.MASTER or self._reached_any():
+        if self.machine.state is not VrrpState.MASTER or self._reached_any():
             return False
         had_fault = self.send_backoff.attempts > 0  # after a recent fault, one failure is enough
         if self.send_backoff.fault is None and (had_fault or self._failed_adverts >= MAX_FAILED_ADVERTS):

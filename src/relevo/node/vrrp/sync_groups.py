@@ -10,8 +10,8 @@ from collections.abc import Collection, Mapping
 
 from relevo.fsm.sync_group import Effect, MemberReport, Symbol, SyncGroupMachine
 from relevo.fsm.tracker_weights import TrackingResult
-from relevo.fsm.vrrp import State
 from relevo.model import SyncGroup
+from relevo.model.vrrp_state import VrrpState
 
 
 class SyncGroups:
@@ -59,7 +59,7 @@ class SyncGroups:
 
 def update_group_state(group: SyncGroupMachine, now: float, *, has_fault: bool) -> list[Effect]:
     """Start a new group, and update its FAULT state. For its scripts, a group that starts with a fault was never BACKUP."""
-    started = group.receive(MemberReport(Symbol.START), now) if group.state is State.INIT else []
-    if (group.state is State.FAULT) is has_fault:
+    started = group.receive(MemberReport(Symbol.START), now) if group.state is VrrpState.INIT else []
+    if (group.state is VrrpState.FAULT) is has_fault:
         return started
     return group.receive(MemberReport(Symbol.FAIL if has_fault else Symbol.RECOVER), now)

@@ -11,10 +11,10 @@ from typing import ClassVar, Final
 
 from relevo.fsm import vrrp
 from relevo.fsm.reporting import ProblemLog
-from relevo.fsm.vrrp import State
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import Kind
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.inputs import PlaneFailing
 from relevo.node.vrrp.router import Router
@@ -68,7 +68,7 @@ class TakeoverOffers:
             machine = router.machine
             if not machine.preemption.in_maintenance:
                 self._no_better_peer.discard(name)
-            elif name in previous and machine.state is State.BACKUP and machine.master_priority == PRIORITY_LAST_RESORT:
+            elif name in previous and machine.state is VrrpState.BACKUP and machine.master_priority == PRIORITY_LAST_RESORT:
                 self._no_better_peer.add(name)
             if machine.cannot_serve or self._leaves_for_maintenance(router):
                 self._offering.add(name)
@@ -79,7 +79,7 @@ class TakeoverOffers:
 
     def _leaves_for_maintenance(self, router: Router) -> bool:
         """Whether a master in maintenance offers the VIPs. Two such nodes must not pass them back and forth."""
-        if router.machine.state is not State.MASTER or not router.machine.preemption.in_maintenance:
+        if router.machine.state is not VrrpState.MASTER or not router.machine.preemption.in_maintenance:
             return False
         if statuses := self._context.live_statuses(router):
             return any(map(_can_relieve, statuses))

@@ -21,8 +21,8 @@ from typing import Final
 import msgspec
 
 from relevo.fsm.base import earliest
-from relevo.fsm.vrrp import State
 from relevo.model.extensions import Extension
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.arp_pace import PaceKey, Traffic
 from relevo.node.vrrp.arp_prober import Host
 from relevo.node.vrrp.effects import Effect, ProbeAddress
@@ -206,7 +206,7 @@ class VipProbes:
         for router in self._context.routers.values():
             instance, machine = router.instance, router.machine
             is_on_link = not instance.transport.udp_port and instance.address_provider is None
-            if machine.state is State.MASTER and now - machine.since >= INTERVAL_S and is_on_link:
+            if machine.state is VrrpState.MASTER and now - machine.since >= INTERVAL_S and is_on_link:
                 yield from ((vip.device or instance.interface, vip.address) for vip in virtual_addresses(instance))
 
     def _probe(self, interface: str, address: str) -> ProbeAddress | None:

@@ -24,13 +24,13 @@ from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import RaiseProblem
 from relevo.fsm.sync_group import SyncGroupMachine
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import changes
 from relevo.model.subject import Subject, SubjectKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.effects import (
     CloseSocket,
@@ -107,7 +107,7 @@ class VirtualRouters:
         former master until the new master has attached the VIPs.
         """
         name, machine = router.instance.name, router.machine
-        if machine.state is State.BACKUP and name in self.standby.routed_here:
+        if machine.state is VrrpState.BACKUP and name in self.standby.routed_here:
             return True
         return machine.has_addresses or name in self.resume or name in self.kept
 
@@ -115,9 +115,9 @@ class VirtualRouters:
         """Whether the router or group of a change is master now."""
         if isinstance(change, GroupChanged):
             group = self.groups.machines.get(change.name)
-            return group is not None and group.state is State.MASTER
+            return group is not None and group.state is VrrpState.MASTER
         router = self._context.routers.get(change.name)
-        return router is not None and router.machine.state is State.MASTER
+        return router is not None and router.machine.state is VrrpState.MASTER
 
     # -- inputs ------------------------------------------------------------------------------------------------
 
@@ -137,14 +137,14 @@ class VirtualRouters:
                 return []
             case inputs.Stalled(seconds=seconds):
                 for each in self._context.routers.values():
-                    if each.machine.state is State.MASTER and each.machine.may_have_been_replaced(seconds):
+                    if each.machine.state is VrrpState.MASTER and each.machine.may_have_been_replaced(seconds):
                         self._repeat_virtual_mac(each, now)
                 return self._feed_all(vrrp.StallDetected(seconds), now)
             case inputs.FailoverRequested():
                 return self._start_failover(observed, now)
             case inputs.AnnouncementRequested(instance=name):
                 router = self._context.routers.get(name)
-                if router is not None and router.machine.state is State.MASTER:
+                if router is not None and router.machine.state is VrrpState.MASTER:
                     self._announcements.announce_all(router, 1, now)
                 return []
             case inputs.SocketOpened(router=name) | inputs.SocketFailed(router=name) | inputs.SendFailed(router=name):
@@ -168,7 +168,9 @@ class VirtualRouters:
                 router.socket_backoff.record_failure(f"{reason} ({hint})" if hint else reason, now)
             case inputs.SendFailed(destination=destination, reason=reason):
                 router.record_send_failure(destination, reason, now)
-                if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
+                if (
+                    router.machine.state is VrrpState.MASTER
+                ):  # not for a backup's final advert: its virtual link is down on purpose
                     effects = self._report_send_failure(router, destination, reason, now)
         self.arm(router)
         return effects
@@ -221,10 +223,10 @@ class VirtualRouters:
         if keep_vips:
             self.kept = frozenset(name for name, router in self._context.routers.items() if self.has_addresses(router))
         self.resume = frozenset()  # their state machines have not started, so only their addresses must be removed
-        running = [router for router in self._context.routers.values() if router.machine.state is not State.INIT]
+        running = [router for router in self._context.routers.values() if router.machine.state is not VrrpState.INIT]
         effects = [effect for router in running for effect in self.feed(router, vrrp.Stop(resign=not keep_vips), now)]
         for router in running:
-            if router.machine.state is State.LEAVING and not self._may_delay_release(router):
+            if router.machine.state is VrrpState.LEAVING and not self._may_delay_release(router):
                 effects += self.feed(router, vrrp.Stop(), now)
         return effects
 
@@ -316,7 +318,7 @@ class VirtualRouters:
         router = self._context.routers[name]
         effects: list[Effect] = []
         for _ in range(2):  # the first stop waits for a new master, the second does not
-            if router.machine.state is not State.INIT:
+            if router.machine.state is not VrrpState.INIT:
                 effects += self.feed(router, vrrp.Stop(), now)
         self.resume -= {name}
         self.stalled.discard([name])
@@ -402,16 +404,16 @@ class VirtualRouters:
         group = self.groups.by_member.get(name)
         self._context.needs_reconcile = True
         change = InstanceChanged(name, state_name(after), router.machine.priority, transition.reason)
-        if after is State.MASTER:
+        if after is VrrpState.MASTER:
             had_running_master = transition.reason.kind not in (ReasonKind.NO_ADVERT, ReasonKind.MASTER_TIMED_OUT)
             if had_running_master:
                 self._repeat_virtual_mac(router, now)
             return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]
-        if after is State.BACKUP and transition.before is State.MASTER:
+        if after is VrrpState.BACKUP and transition.before is VrrpState.MASTER:
             return [change, *self.report(group, sync_group.Symbol.BACKUP, name, now)]
-        if after is State.BACKUP:
+        if after is VrrpState.BACKUP:
             self._announcements.announce_source(router, now)
-        if after is State.BACKUP and group is not None:
+        if after is VrrpState.BACKUP and group is not None:
             return [change, *self.synchronise_group(group, now)]  # it may have joined a group that is master
         return [change]
 
@@ -441,7 +443,7 @@ class VirtualRouters:
                 case sync_group.SetMemberState(name=name, state=state):
                     effects += self.feed(self._context.routers[name], vrrp.GroupCommand(state), now)
                 case sync_group.GroupTransition(after=after):
-                    if after is not State.INIT:
+                    if after is not VrrpState.INIT:
                         effects.append(Log(f"VRRP_Group({group.name}) Syncing instances to {after} state"))
                     effects.append(GroupChanged(group.name, state_name(after)))
         return effects

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.model.trackers import PassesOn
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
 from relevo.observe.snapshot import BgpRouteSnapshot, DroppedSnapshot, InstanceSnapshot, Snapshot, TrackerSnapshot
 
@@ -75,10 +76,10 @@ def _priority(router: InstanceSnapshot) -> Sentence:
 def _next_transition(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]:
     """Describe the conditions for the instance's next state change."""
     match router.state:
-        case "MASTER":
+        case VrrpState.MASTER:
             yield Sentence("It stays master until it fails or receives an advert with a higher priority.")
             yield _takeover_by_a_peer(router, snapshot)
-        case "BACKUP" if router.master_address:
+        case VrrpState.BACKUP if router.master_address:
             master, priority = router.master_address, router.master_priority
             yield Sentence("The master is {master}, with priority {priority}.", master=master, priority=priority)
             if router.waiting in WAITING:
@@ -86,10 +87,10 @@ def _next_transition(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[S
             elif router.priority > router.master_priority:  # its adverts no longer reset the timer (RFC 9568 §6.4.2)
                 yield Sentence("This node will take over shortly because its priority is higher.")
             yield from _takeover_by_this_node(router)
-        case "BACKUP":
+        case VrrpState.BACKUP:
             down = _seconds(router.master_down_s)
             yield Sentence("No master has been detected yet; this node takes over after {time} without an advert.", time=down)
-        case "FAULT":
+        case VrrpState.FAULT:
             if router.is_standby:
                 yield Sentence("This is normal for a node without the role. It takes the VIPs when it gets the role.")
             else:

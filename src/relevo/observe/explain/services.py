@@ -12,8 +12,10 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 
 from relevo.model import TrackerKind
+from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
 from relevo.model.service_table import FloodProtectionState
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.backup_readiness import vips_of
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
 from relevo.observe.explain.servers import idle_reason
@@ -133,7 +135,7 @@ def keeps_vip_without_servers(snapshot: Snapshot, virtual: ServiceSnapshot) -> I
     if virtual.up or virtual.awaiting_checks or not virtual.real_servers:
         return
     for router in snapshot.vrrp.instances:
-        if router.state != "MASTER" or virtual.address not in vips_of((router,)):
+        if router.state != VrrpState.MASTER or virtual.address not in vips_of((router,)):
             continue
         is_tracked = any(tracker.kind == TrackerKind.VIRTUAL_SERVER for tracker in router.trackers)
         addresses = {real.address for real in virtual.real_servers} - {router.own_address, virtual.address}
@@ -147,7 +149,7 @@ def keeps_vip_without_servers(snapshot: Snapshot, virtual: ServiceSnapshot) -> I
 def inactive_instance(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
     """Return the VRRP instance that holds an address, if this node is not its master."""
     for router in snapshot.vrrp.instances:
-        if router.state != "MASTER" and any(virtual.partition("/")[0] == address for virtual in router.addresses):
+        if router.state != VrrpState.MASTER and any(virtual.partition("/")[0] == address for virtual in router.addresses):
             return router
     return None
 
@@ -155,7 +157,7 @@ def inactive_instance(snapshot: Snapshot, address: str) -> InstanceSnapshot | No
 def unmanaged_service(balancer: BalancerSnapshot) -> Iterator[Sentence]:
     """Explain a service that is in the data plane but not in the configuration."""
     yield Sentence("It is not in the configuration, so its servers are not health-checked; list them with relevo ipvsadm -L -n.")
-    if balancer.plane == "ipvs":
+    if balancer.plane == PlaneName.IPVS:
         yield Sentence("It exists only in the kernel's IPVS table, and a reload does not change it.")
     else:
         yield Sentence("It was added with relevo ipvsadm and is lost when the daemon or the balancer process restarts.")

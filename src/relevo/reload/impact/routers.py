@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from relevo.model import VrrpInstance
+from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact
 from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.snapshot import InstanceSnapshot
 from relevo.reload.impact.change import Change, ReloadContext, Rule, always, no_impact
 
@@ -35,9 +37,9 @@ def election(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess a priority or preemption setting against the priorities that this node has received."""
     instance = change.enclosing(VrrpInstance)
     running = context.instances.get(instance.name)
-    if running is not None and running.state == "MASTER":
+    if running is not None and running.state == VrrpState.MASTER:
         return _as_master(change, context, running, _effective(instance, running))
-    if running is not None and running.state == "BACKUP" and running.master_address:
+    if running is not None and running.state == VrrpState.BACKUP and running.master_address:
         return _as_backup(change, context, running, _effective(instance, running))
     return change.impact(Impact.NOT_KNOWN, ReasonKind.MAY_MOVE, _connections(context))
 
@@ -75,5 +77,5 @@ def _as_backup(change: Change, context: ReloadContext, running: InstanceSnapshot
 
 def _connections(context: ReloadContext) -> Reason:
     """Return the effect of a failover on open connections. Proxy connections are local sockets, so they never survive."""
-    synchronised = context.new.global_defs.lvs_sync_daemon is not None and context.plane != "proxy"
+    synchronised = context.new.global_defs.lvs_sync_daemon is not None and context.plane != PlaneName.PROXY
     return Reason(ReasonKind.SYNCED_SURVIVE if synchronised and context.new.virtual_servers else ReasonKind.CONNECTIONS_END)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.model import RealServer, VirtualServer
+from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact
 from relevo.model.scheduling import ANY_HASH, has_trait
@@ -59,7 +60,7 @@ def forwarding(change: Change, context: ReloadContext) -> list[Consequence]:
 
 def method(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess ``lb_kind`` of a real server. IPVS stores the method per connection, the ebpf data plane per server."""
-    breaks = change.impact(Impact.HAPPENS, ReasonKind.METHOD_BREAKS) if context.plane == "ebpf" else []
+    breaks = change.impact(Impact.HAPPENS, ReasonKind.METHOD_BREAKS) if context.plane == PlaneName.EBPF else []
     return breaks + forwarding(change, context)
 
 
@@ -95,5 +96,5 @@ def service_added_or_removed(change: Change, context: ReloadContext) -> list[Con
 
 def _requirements(change: Change, kind: Forwarding, context: ReloadContext) -> list[Consequence]:
     # The proxy opens its own connections, so servers see the node's address, as with FULLNAT.
-    need = REQUIREMENTS[Forwarding.FULLNAT if context.plane == "proxy" else kind]
+    need = REQUIREMENTS[Forwarding.FULLNAT if context.plane == PlaneName.PROXY else kind]
     return change.impact(Impact.NOT_KNOWN, ReasonKind.SERVERS_NEED, kind.value, Reason(need))

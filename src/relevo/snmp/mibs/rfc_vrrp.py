@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from relevo.model import VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.keepalived_dumps import dropped
 from relevo.observe.keepalived_json import authentication_type
 from relevo.observe.snapshot import InstanceSnapshot
@@ -92,7 +93,7 @@ def _master_reason(row: InstanceRow) -> int:
 
 
 def _takeover_cause(snapshot: InstanceSnapshot) -> str:
-    reason = snapshot.why if snapshot.state == "MASTER" else snapshot.took_over
+    reason = snapshot.why if snapshot.state == VrrpState.MASTER else snapshot.took_over
     return reason.kind if isinstance(reason, Reason) else ""
 
 

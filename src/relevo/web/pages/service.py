@@ -8,6 +8,7 @@ from typing import Final
 from relevo.api import schema
 from relevo.model import Endpoint
 from relevo.model.active_problem import Problem
+from relevo.model.plane_name import PlaneName
 from relevo.observe import explain
 from relevo.observe.chart_history import Metric, SeriesKey
 from relevo.observe.event_history import Event
@@ -62,7 +63,9 @@ async def service(context: Context) -> Page:
         "sentences": [*explain.service(row.of, snapshot.balancer, context.now), *explain.not_master_here(snapshot, row.of)],
         "flow": flow(snapshot, context.nodes, [(row.of, row.box())], [server.box() for server in row.servers]),
         # The proxy opens its own connections, regardless of ``lb_kind``.
-        "methods": ["proxy"] if snapshot.balancer.plane == "proxy" else sorted({real.forwarding for real in row.of.servers}),
+        "methods": ["proxy"]
+        if snapshot.balancer.plane == PlaneName.PROXY
+        else sorted({real.forwarding for real in row.of.servers}),
         "timeline": timeline,
         "charts": charts,
         "lacks_history": timeline.lacks(_series_of(drawn)),

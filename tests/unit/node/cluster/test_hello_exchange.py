@@ -2,9 +2,9 @@
 
 from types import SimpleNamespace
 
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.config_consistency import ServiceStatus, declared_digest, table_digest
 from relevo.node.cluster.hello_exchange import HealthSummary, HelloSender, StepDownReasons
 from relevo.wire.cluster.hello import MAX_MASTERS, MAX_PREFIXES, MAX_TEXT
@@ -44,7 +44,7 @@ def test_hello_is_due_for_each_balancer_status_and_each_new_step_down_reason():
 
 
 def test_hello_is_truncated_to_the_limits_of_the_format():
-    master = SimpleNamespace(machine=SimpleNamespace(state=State.MASTER))
+    master = SimpleNamespace(machine=SimpleNamespace(state=VrrpState.MASTER))
     sender, _ = make_sender(routers={f"VI_{number}": master for number in range(99)})
     sender.receive(ServiceStatus(announced=tuple(f"192.0.2.{number}/32" for number in range(99))))
     sender.receive(HealthSummary("warning", 1, "x" * 999))

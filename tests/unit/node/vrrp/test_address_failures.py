@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.fsm.fault_kinds import Fault, FaultKind
-from relevo.fsm.vrrp import State
 from relevo.model import SyncGroup
 from relevo.model.link import Link
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.address_failures import AddressFailures
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, ObservedAddress
 from tests.unit.node.vrrp.simulated_host import VIP, configuration_of, instance, machine, make_host, reject_address, wait
@@ -45,7 +45,8 @@ def test_fault_ends_if_one_vip_appears_or_the_interface_is_removed(network, faul
 
 
 @pytest.mark.parametrize(
-    ("tracked", "grouped", "state"), [(True, False, State.FAULT), (False, False, State.MASTER), (True, True, State.MASTER)]
+    ("tracked", "grouped", "state"),
+    [(True, False, VrrpState.FAULT), (False, False, VrrpState.MASTER), (True, True, VrrpState.MASTER)],
 )
 def test_rejected_vip_is_no_fault_with_no_track_or_in_a_sync_group(tracked, grouped, state):
     host = make_host()
@@ -54,4 +55,4 @@ def test_rejected_vip_is_no_fault_with_no_track_or_in_a_sync_group(tracked, grou
     groups = (SyncGroup(name="G", members=("V", "W")),) if grouped else ()
     host.start(configuration_of(other, instance(addresses=(replace(VIP, tracked=tracked),)), groups=groups))
     wait(host, 5.0)
-    assert (machine(host).state, machine(host, "W").state) == (state, State.MASTER)
+    assert (machine(host).state, machine(host, "W").state) == (state, VrrpState.MASTER)

@@ -7,8 +7,8 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, GarpPace, GarpPolicy, VirtualAddress
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.arp_pace import MAX_BACKGROUND_PER_S, ArpPace, Traffic
 from relevo.node.vrrp.effects import SendGarp
 from relevo.sim.host import Host
@@ -112,7 +112,7 @@ def test_probes_of_a_master_do_not_delay_the_takeover_of_another_instance():
         wait(host, 1.0)
     assert probes(packets)
     wait(host, 3.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert next(at for at, packet in packets if packet.address == "10.0.0.9") == machine(host).since
 
 

@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
 from relevo.model import VirtualAddress
 from relevo.model.routes import NextHop, Route
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.reconcile_virtual_links import links_with_ipv6
 from tests.unit.node.vrrp.simulated_host import MACVLAN, VIP, configuration_of, instance, machine, started, texts, wait
 
@@ -18,7 +18,7 @@ def destinations(host):
 
 def test_macvlan_that_the_operator_sets_down_is_a_fault_until_it_is_up_again():
     host = started(instance(addresses=(replace(VIP, device=MACVLAN.name),), virtual_links=(MACVLAN,)))
-    for up, state in ((False, State.FAULT), (True, State.MASTER)):
+    for up, state in ((False, VrrpState.FAULT), (True, VrrpState.MASTER)):
         host.kernel.set_admin_state(MACVLAN.name, up=up)
         host.observe()
         wait(host, 10.0)

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
 from relevo.model import Authentication, AuthenticationType, Tracked, TrackerKind, Trackers, VirtualAddress
 from relevo.model.problem_kinds import Kind
 from relevo.model.routes import NextHop, Route
 from relevo.model.vrrp import PeerLimits
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.inputs import FailoverRequested, Observation, Stalled
 from relevo.wire import vrrp as wire
 from relevo.wire.bfd import SessionState
@@ -57,14 +57,14 @@ def test_only_an_interim_master_watches_for_the_address_owner(settings, heard, l
         receive_advert(host, heard)
     assert not host.engine.receiver._watched.borrowed
     wait(host, 10)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert host.engine.receiver._watched.borrowed == ({"10.0.0.9"} if listens else set())
 
 
 @pytest.mark.parametrize("changes", [{}, {"authentication": Authentication(type=AuthenticationType.PASS, password="ours")}])
 def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
     host = started(instance(**changes))
-    assert deliver_advert(host, "10.0.0.8") is State.MASTER
+    assert deliver_advert(host, "10.0.0.8") is VrrpState.MASTER
     (problem,) = host.active_problems()
     assert (problem.kind, PEER in str(problem)) == (Kind.ROUTER_ID_SHARED, True)
     assert host.engine.routers["V"].dropped is None, "this would be reported as split brain"
@@ -77,7 +77,7 @@ def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
 def test_master_with_other_vips_is_a_problem_while_that_lasts(advertised, text):
     def follow(seconds, *addresses):
         for _ in range(seconds):
-            assert deliver_advert(host, *addresses) is State.BACKUP
+            assert deliver_advert(host, *addresses) is VrrpState.BACKUP
             wait(host, 1.0)
         return [str(problem) for problem in host.active_problems()]
 
@@ -90,35 +90,35 @@ def test_master_with_other_vips_is_a_problem_while_that_lasts(advertised, text):
 
 def test_advert_with_a_shared_vip_and_later_ones_from_that_master_are_accepted():
     host = started()
-    assert deliver_advert(host, "10.0.0.8", "10.0.0.9") is State.BACKUP
+    assert deliver_advert(host, "10.0.0.8", "10.0.0.9") is VrrpState.BACKUP
     for _ in range(5):
         wait(host, 1.0)
-        assert deliver_advert(host, "10.0.0.8") is State.BACKUP
+        assert deliver_advert(host, "10.0.0.8") is VrrpState.BACKUP
 
 
 @pytest.mark.parametrize("ours", [False, True])
 def test_both_checksum_variants_are_accepted(ours):
     host = started(instance(version=3, checksum_with_pseudo_header=ours))
-    assert deliver_advert(host, version=3, pseudo_header=not ours) is State.BACKUP
+    assert deliver_advert(host, version=3, pseudo_header=not ours) is VrrpState.BACKUP
 
 
 @pytest.mark.parametrize(
     ("changes", "address", "state"),
     [
-        ({}, "10.0.0.9", State.BACKUP),
-        ({}, "10.0.0.8", State.MASTER),
-        ({"check_unicast_src": True}, "10.0.0.9", State.MASTER),
-        ({"peer_limits": (PeerLimits("10.0.0.21", min_ttl=255),)}, "10.0.0.9", State.MASTER),
+        ({}, "10.0.0.9", VrrpState.BACKUP),
+        ({}, "10.0.0.8", VrrpState.MASTER),
+        ({"check_unicast_src": True}, "10.0.0.9", VrrpState.MASTER),
+        ({"peer_limits": (PeerLimits("10.0.0.21", min_ttl=255),)}, "10.0.0.9", VrrpState.MASTER),
     ],
 )
 def test_a_peer_may_send_from_another_address_unless_sources_are_checked(changes, address, state):
     host = started(instance(unicast_peers=("10.0.0.21",), **changes))
     assert [deliver_advert(host, address, destination="10.0.0.1") for _ in range(2)] == [state] * 2
-    assert sum("not a unicast_peer" in text for text in texts(host)) == (state is State.BACKUP)
+    assert sum("not a unicast_peer" in text for text in texts(host)) == (state is VrrpState.BACKUP)
 
 
 def test_listed_peer_is_accepted_with_any_addresses():
-    assert deliver_advert(started(instance(unicast_peers=(PEER,))), "10.0.0.8", destination="10.0.0.1") is State.BACKUP
+    assert deliver_advert(started(instance(unicast_peers=(PEER,))), "10.0.0.8", destination="10.0.0.1") is VrrpState.BACKUP
 
 
 def test_a_node_with_the_source_address_of_the_master_follows_it_and_takes_over():
@@ -126,16 +126,16 @@ def test_a_node_with_the_source_address_of_the_master_follows_it_and_takes_over(
     for _ in range(5):
         receive_advert(host, 100)
         wait(host, 1.0)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     wait(host, 3.0)
     receive_advert(host, 100)
-    assert (machine(host).state, machine(host).counters.refused) == (State.MASTER, {"own": 1})
-    assert deliver_advert(host) is State.BACKUP
+    assert (machine(host).state, machine(host).counters.refused) == (VrrpState.MASTER, {"own": 1})
+    assert deliver_advert(host) is VrrpState.BACKUP
 
 
 @pytest.mark.parametrize("changes", [{"track_src_ip": True}, {"unicast_peers": ("10.0.0.3",)}])
 def test_a_missing_source_address_is_a_fault_where_it_is_tracked_or_must_receive(changes):
-    assert machine(started(instance(source_address=PEER, **changes))).state is State.FAULT
+    assert machine(started(instance(source_address=PEER, **changes))).state is VrrpState.FAULT
 
 
 @pytest.mark.parametrize(("track_src_ip", "states"), [(False, ["MASTER", "BACKUP"]), (True, ["FAULT", "MASTER"])])
@@ -159,7 +159,7 @@ def test_master_that_loses_its_only_address_sends_priority_zero_from_it():
     hosts[0].kernel.flush("eth0")
     hosts[0].observe()
     wait(hosts[0], 0.62)  # the skew time
-    assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
+    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
 
 
 def test_unicast_master_repeats_priority_zero_after_a_short_carrier_loss():
@@ -171,7 +171,7 @@ def test_unicast_master_repeats_priority_zero_after_a_short_carrier_loss():
         hosts[0].kernel.set_up("eth0", up)
         hosts[0].observe()
         wait(hosts[0], seconds)
-    assert [machine(host).state for host in hosts] == [State.BACKUP, State.MASTER]
+    assert [machine(host).state for host in hosts] == [VrrpState.BACKUP, VrrpState.MASTER]
 
 
 def test_promote_secondaries_follows_the_configuration():
@@ -198,7 +198,7 @@ def test_preemption_waits_for_the_first_result_of_a_weighted_tracker(kind, value
     wait(master, 5.0)
     start_with_weighted_tracker(starting, kind)
     wait(master, 20.0)
-    assert (machine(starting).state, machine(starting).waiting) == (State.BACKUP, "tracker")
+    assert (machine(starting).state, machine(starting).waiting) == (VrrpState.BACKUP, "tracker")
     starting.observe_source(Observation(kind, value, "chk"))
     wait(master, 1.01)  # the next advert
     assert [event.state for event in starting.events] == states
@@ -219,7 +219,7 @@ def test_lone_node_does_not_wait_for_a_weighted_tracker():
     (host,) = on_one_segment(1)
     start_with_weighted_tracker(host)
     wait(host, 3.6)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 # -- a virtual MAC address at a graceful stop ---------------------------------------------------------------------------
@@ -238,9 +238,9 @@ def pair_with_virtual_mac(address, *routes):
 @pytest.mark.parametrize(
     ("address", "routes", "state"),
     [
-        ("10.0.0.9", (), State.LEAVING),
-        ("10.0.7.9", (), State.INIT),
-        ("10.0.0.9", (Route(destination="10.7.0.0/16", next_hops=(NextHop(device="vrrp.51"),)),), State.INIT),
+        ("10.0.0.9", (), VrrpState.LEAVING),
+        ("10.0.7.9", (), VrrpState.INIT),
+        ("10.0.0.9", (Route(destination="10.7.0.0/16", next_hops=(NextHop(device="vrrp.51"),)),), VrrpState.INIT),
     ],
 )
 def test_stopping_master_releases_a_virtual_mac_at_once_if_its_traffic_leaves_through_it(address, routes, state):
@@ -249,7 +249,7 @@ def test_stopping_master_releases_a_virtual_mac_at_once_if_its_traffic_leaves_th
     assert machine(master).state is state
 
 
-@pytest.mark.parametrize(("extensions", "state"), [(True, State.LEAVING), (False, State.INIT)])
+@pytest.mark.parametrize(("extensions", "state"), [(True, VrrpState.LEAVING), (False, VrrpState.INIT)])
 def test_stopping_master_keeps_its_vips_only_with_extensions(extensions, state):
     (host,) = on_one_segment(1)
     configuration = configuration_of(instance())
@@ -265,7 +265,7 @@ def test_macvlan_ignores_gratuitous_arp_only_during_a_planned_failover():
     master.observe_source(FailoverRequested(machine(master).instance.name))
     assert master.ignoring_garp == {MACVLAN.name}
     wait(master, 5.0)
-    assert machine(master).state is State.BACKUP
+    assert machine(master).state is VrrpState.BACKUP
     assert master.ignoring_garp == set()
 
 
@@ -322,23 +322,23 @@ def test_stalled_backup_waits_for_an_advert_before_it_takes_over(seconds, listen
     host = following()
     now = stall(host, seconds)
     host.engine.expire(now + listens_s - 0.01)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     host.engine.expire(now + listens_s + 0.01)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_stall_does_not_delay_the_takeover_after_a_step_down():
     host = following()
     receive_advert(host, 0)
     host.engine.expire(stall(host, 0.7))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_a_backup_that_stalls_all_the_time_takes_over_from_a_dead_master():
     host = following()
     for second in range(1, 9):
         host.engine.expire(stall(host, second))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 # -- split brain ------------------------------------------------------------------------------------------------------
@@ -370,9 +370,9 @@ def test_bfd_admin_down_keeps_the_status_and_raises_a_problem():
     for state in (SessionState.DOWN, SessionState.INIT, SessionState.ADMIN_DOWN):
         bfd_packet(host, state)
     wait(host, 10.0)
-    assert (machine(host).state, kinds(host)) == (State.MASTER, [Kind.BFD_SHUT_DOWN])
+    assert (machine(host).state, kinds(host)) == (VrrpState.MASTER, [Kind.BFD_SHUT_DOWN])
     for state in (SessionState.DOWN, SessionState.INIT):
         bfd_packet(host, state)
     assert kinds(host) == []
     wait(host, 10.0)
-    assert machine(host).state is State.FAULT, "a timeout is a failure again"
+    assert machine(host).state is VrrpState.FAULT, "a timeout is a failure again"

@@ -9,7 +9,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
 from relevo.model import (
     Authentication,
     AuthenticationType,
@@ -32,6 +31,7 @@ from relevo.model import (
 from relevo.model.configuration import StaticNetwork
 from relevo.model.link import Link
 from relevo.model.routes import NextHop, Route, Rule
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceNoticed, RemoveAddress, RemoveRoute, SendPacket
 from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
 from relevo.node.vrrp.inputs import (
@@ -111,13 +111,13 @@ def test_master_enters_fault_without_its_own_address_and_recovers():
     host = started()
     host.kernel.flush("eth0")
     host.observe()
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     assert str(machine(host).reason) == "interface eth0 has no IPv4 address of its own"
     assert addresses(host) == {("eth1", "10.0.1.1")}
     host.kernel.add(InterfaceAddress(1, "10.0.0.1", 24))
     host.observe()
     wait(host, 4.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     host.stop()
     wait(host, 2.0)
     assert addresses(host) == OWN
@@ -141,7 +141,7 @@ def test_leftover_primary_vip_is_removed_without_the_own_address():
     assert host.kernel.addresses[-1].secondary
     host.start(configuration_of(instance()))
     assert addresses(host) == OWN
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
 
 
 @pytest.mark.parametrize("transport", [VrrpTransport(), VrrpTransport(udp_port=1985)])
@@ -159,7 +159,7 @@ def test_an_owner_removes_the_address_that_a_killed_daemon_has_set():
     host.crash()
     assert ("eth0", "10.0.0.9") in addresses(host)
     host.start(configuration_of(instance(priority=255)))
-    assert (machine(host).state, addresses(host)) == (State.BACKUP, OWN)
+    assert (machine(host).state, addresses(host)) == (VrrpState.BACKUP, OWN)
 
 
 @pytest.mark.parametrize(("length", "broadcast"), [(24, ""), (24, "+"), (32, "")])
@@ -167,9 +167,9 @@ def test_an_owner_s_own_address_is_never_removed(length, broadcast):
     host = make_host()
     own = VirtualAddress(address="10.0.0.1", prefix_length=length, broadcast=broadcast)
     host.start(configuration_of(instance(priority=255, starts_as_master=True, addresses=(own,))))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     set_link(host, "eth0", up=False)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     assert addresses(host) == OWN
 
 
@@ -208,20 +208,20 @@ def test_instance_waits_for_its_bfd_session_and_fails_with_it():
     assert str(machine(host).reason) == "waiting for the first result of bfd_instance B"
     for state in (SessionState.DOWN, SessionState.INIT):
         bfd_packet(host, state)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     wait(host, 0.01)
-    assert machine(host).state is State.BACKUP, "the instance does not fail immediately"
+    assert machine(host).state is VrrpState.BACKUP, "the instance does not fail immediately"
     bfd_packet(host, SessionState.DOWN)
-    assert (machine(host).state, str(machine(host).reason)) == (State.FAULT, "bfd_instance B is down")
+    assert (machine(host).state, str(machine(host).reason)) == (VrrpState.FAULT, "bfd_instance B is down")
     assert [event.up for event in host.sessions] == [True, False]
 
 
 def test_a_session_that_never_comes_up_is_a_fault_after_three_seconds():
     host = with_session()
     wait(host, 2.9)
-    assert machine(host).state is State.INIT
+    assert machine(host).state is VrrpState.INIT
     wait(host, 0.2)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
 
 
 def test_invalid_bfd_packets_are_ignored_and_counted():
@@ -339,7 +339,7 @@ def test_old_unicast_checksum_works_between_two_nodes():
     for host, peer, priority in zip(hosts, ("10.0.0.2", "10.0.0.1"), (150, 100), strict=True):
         host.start(configuration_of(instance(priority=priority, version=3, unicast_peers=(peer,), old_unicast_checksum=True)))
     wait(hosts[0], 6.0)
-    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
     assert machine(hosts[1]).counters.refused == {}
 
 
@@ -348,14 +348,14 @@ def test_link_flap_within_the_delay_is_ignored():
     delays = (LinkDelay("eth0", 1.0, 0.5),)
     host.start(msgspec.structs.replace(configuration_of(instance(priority=255, starts_as_master=True)), link_delays=delays))
     wait(host, 5.0)
-    for seconds, state in ((0.8, State.MASTER), (1.2, State.FAULT)):
+    for seconds, state in ((0.8, VrrpState.MASTER), (1.2, VrrpState.FAULT)):
         set_link(host, "eth0", up=False)
         wait(host, seconds)
         assert machine(host).state is state
         set_link(host, "eth0", up=True)
         assert machine(host).state is state
         wait(host, 5.0)
-        assert machine(host).state is State.MASTER
+        assert machine(host).state is VrrpState.MASTER
     assert [event.state for event in host.events].count("FAULT") == 1
     spec = host.engine.routers["V"].spec
     for up in (False, True):  # also if it is set down for a moment: the socket stays
@@ -444,12 +444,12 @@ def test_a_macvlan_that_cannot_be_set_up_keeps_its_instance_in_fault_until_it_ca
     host.kernel.add_virtual_link(taken, host.kernel.links["eth0"].index)
     host.kernel.set_admin_state("others", up=True)
     wait(host, 60.0)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     states = [event.state for event in host.events if isinstance(event, InstanceChanged)]
     assert states.count("MASTER") <= 1
     host.kernel.remove_link("others")
     wait(host, 15.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert macvlan(host).up
 
 
@@ -466,11 +466,11 @@ def test_an_address_that_a_reload_adds_is_announced_long_after_the_takeover():
 def test_ipv6_macvlan_exists_with_its_instance_and_is_up_only_in_master_state():
     host = started(instance(**ON_MACVLAN), settle=1.0)
     enable_ipv6(host)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     assert not macvlan(host).raised, "a backup must not expose the virtual MAC address"
     assert macvlan(host).mode == MACVLAN_VEPA, "after a kill, keepalived would adopt a private macvlan and leave it down"
     wait(host, 4.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert (macvlan(host).up, macvlan(host).mode) == (True, MACVLAN_PRIVATE)
     assert addresses(host) == OWN | {("vrrp.51", "10.0.0.9")}
     receive_advert(host, 200)
@@ -498,7 +498,7 @@ def test_macvlan_creation_failure_is_a_fault_until_it_succeeds():
     assert sum("Operation not supported" in text for text in texts(host)) == 2, "one line for the kernel error, one for the fault"
     del host.kernel.add_virtual_link
     wait(host, 10.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_an_interface_that_has_the_name_of_a_macvlan_is_left_alone():
@@ -512,7 +512,7 @@ def test_macvlan_is_removed_when_its_base_is_renamed():
     host = started(instance(**ON_MACVLAN))
     host.kernel.rename("eth0", "wan")
     host.observe()
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     assert macvlan(host) is None
 
 
@@ -529,7 +529,7 @@ def test_interface_of_a_vip_is_tracked(what, cause):
     assert ("eth1", "10.0.1.9") in addresses(host)
     what(host.kernel)
     host.observe()
-    assert (machine(host).state, str(machine(host).reason)) == (State.FAULT, cause)
+    assert (machine(host).state, str(machine(host).reason)) == (VrrpState.FAULT, cause)
     assert all(address != "10.0.1.9" for _, address in addresses(host)), "also not under the link's new name"
 
 
@@ -537,10 +537,10 @@ def test_the_interface_of_an_untracked_address_may_be_down_or_come_later():
     """OpenStack sets the gateway's interface up once the node is master."""
     host = started(instance(addresses=(VirtualAddress(address="10.0.1.9", device="eth1", tracked=False),)))
     set_link(host, "eth1", up=False)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     host.kernel.remove_link("eth1")
     host.observe()
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     host.kernel.add_link("eth1")
     host.observe()
     assert ("eth1", "10.0.1.9") in addresses(host)
@@ -549,16 +549,16 @@ def test_the_interface_of_an_untracked_address_may_be_down_or_come_later():
 def test_interface_of_an_excluded_address_is_tracked():
     host = started(instance(excluded_addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
     set_link(host, "eth1", up=False)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
 
 
 def test_dont_track_primary_tolerates_a_down_but_not_a_missing_interface():
     host = started(instance(track_primary=False))
     set_link(host, "eth0", up=False)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     host.kernel.remove_link("eth0")
     host.observe()
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
 
 
 def test_recreated_interface_is_announced_with_its_new_mac_address():
@@ -584,7 +584,7 @@ def test_mac_address_change_is_announced():
 def test_a_tracked_interface_changes_the_priority():
     host = started(instance(priority=150, tracked=(Tracked(TrackerKind.INTERFACE, "eth1", -40),)))
     set_link(host, "eth1", up=False)
-    assert (machine(host).state, machine(host).priority) == (State.MASTER, 110)
+    assert (machine(host).state, machine(host).priority) == (VrrpState.MASTER, 110)
 
 
 # -- announcements ----------------------------------------------------------------------------------------------------
@@ -645,7 +645,7 @@ def test_address_attributes_follow_the_configuration_without_a_state_change(chan
     scope = {"link": 253, "99": 99}.get(change.get("scope", ""), 0)
     prefix_length = change.get("prefix_length", 24)
     assert found == InterfaceAddress(index, "10.0.0.9", prefix_length, change.get("label", ""), broadcast, scope)
-    assert (len(host.events), machine(host).state) == (before, State.MASTER)
+    assert (len(host.events), machine(host).state) == (before, VrrpState.MASTER)
     host.stop()
     wait(host, 2.0)
     assert addresses(host) == OWN
@@ -671,14 +671,14 @@ def test_identity_change_restarts_as_backup(change):
     host.reload(configuration_of(instance(**change)))
     assert [event.state for event in host.events[-2:]] == ["MASTER", "BACKUP"]
     wait(host, 5.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_a_broken_link_is_still_broken_after_a_reload():
     host = started()
     set_link(host, "eth0", up=False)
     host.reload(configuration_of(instance(priority=120)))
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     assert [event.state for event in host.events] == ["BACKUP", "MASTER", "FAULT"]
 
 
@@ -729,7 +729,7 @@ def test_member_fault_affects_the_group_until_the_member_is_removed():
     assert addresses(host) == OWN
     host.reload(configuration_of(*pair(), groups=(SyncGroup(name="G", members=("V",)),)))
     wait(host, 4.0)
-    assert (machine(host).state, machine(host, "W").state) == (State.MASTER, State.FAULT)
+    assert (machine(host).state, machine(host, "W").state) == (VrrpState.MASTER, VrrpState.FAULT)
 
 
 def test_removed_group_reports_stop_and_its_members_continue():
@@ -756,22 +756,22 @@ def test_requested_announcement_is_sent_once_and_only_by_a_master():
 def test_group_members_fail_over_together():
     host = started(*pair(), groups=GROUP)
     host._send_input(FailoverRequested("W"))
-    assert machine(host).state is machine(host, "W").state is State.HANDING_OVER
+    assert machine(host).state is machine(host, "W").state is VrrpState.HANDING_OVER
     wait(host, 2.0)
-    assert machine(host).state is State.MASTER, "no other router takes over"
+    assert machine(host).state is VrrpState.MASTER, "no other router takes over"
     host._send_input(FailoverRequested("V", back=True))
     host._send_input(FailoverRequested("nothing of that name"))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_restarted_engine_does_not_preempt_after_a_planned_failover():
     host = make_host()
     host.start(configuration_of(instance(priority=150)), ResumeState(handed_over=frozenset({"V"})))
     receive_adverts(host, 100, seconds=6)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     host._send_input(FailoverRequested("V", back=True))
     receive_adverts(host, 100, seconds=6)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_failover_back_during_a_link_failure_takes_effect_on_recovery():
@@ -780,13 +780,13 @@ def test_failover_back_during_a_link_failure_takes_effect_on_recovery():
     host._send_input(FailoverRequested("V"))
     wait(host, 0.5)
     receive_advert(host, 100)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     set_link(host, "eth0", up=False)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     host._send_input(FailoverRequested("V", back=True))
     set_link(host, "eth0", up=True)
     receive_adverts(host, 100, seconds=6)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 # -- data plane -------------------------------------------------------------------------------------------------------
@@ -795,12 +795,12 @@ def test_failover_back_during_a_link_failure_takes_effect_on_recovery():
 def test_higher_priority_backup_waits_for_its_data_plane_and_logs_it():
     host = started(instance(priority=150), settle=0.5, plane_ready=False)
     receive_adverts(host, 100, seconds=20)
-    assert (machine(host).state, machine(host).waiting) == (State.BACKUP, "data_plane")
+    assert (machine(host).state, machine(host).waiting) == (VrrpState.BACKUP, "data_plane")
     assert f"(V) Waiting for the data plane before preempting {PEER}" in texts(host)
     host.observe_source(PlaneReady(True))
     receive_advert(host, 100)
     wait(host, 4.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_sync_state_applies_to_routers_added_later():
@@ -819,7 +819,7 @@ def test_send_failures_cause_a_fault_and_are_retried_with_backoff():
     receive_advert(host, 50)
     wait(host, 1.0)
     receive_advert(host, 50)
-    assert machine(host).state is State.MASTER, "two adverts may be lost"
+    assert machine(host).state is VrrpState.MASTER, "two adverts may be lost"
     wait(host, 2.0)
     host.announced.clear()
     receive_advert(host, 50)
@@ -830,7 +830,7 @@ def test_send_failures_cause_a_fault_and_are_retried_with_backoff():
     assert host.announced == [], "an address that is not kept is not announced"
     host.firewall = False
     receive_adverts(host, 50, seconds=70)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_node_that_cannot_send_is_master_while_no_other_node_is():
@@ -839,7 +839,7 @@ def test_node_that_cannot_send_is_master_while_no_other_node_is():
     wait(host, 30.0)
     assert [event.state for event in host.events] == ["BACKUP", "MASTER"]
     receive_advert(host, 50)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     wait(host, 6.7)  # three intervals in FAULT, and the master-down interval
     assert ("eth0", "10.0.0.9") in addresses(host)
 
@@ -849,7 +849,7 @@ def test_one_unreachable_destination_of_several_is_tolerated():
     for _ in range(9):
         host._send_input(SendFailed("V", "10.0.0.3", "No route to host"))
         wait(host, 1.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert texts(host).count("V cannot reach its peers: cannot send adverts to 10.0.0.3: No route to host") == 1
 
 
@@ -869,14 +869,14 @@ def test_intermittent_send_failures_are_not_a_fault():
             host.firewall = failing
             wait(host, 1.0)
         receive_advert(host, 50)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_dont_track_primary_tolerates_adverts_that_fail():
     host = started(instance(track_primary=False))
     host.firewall = True
     receive_adverts(host, 50, seconds=20)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_a_socket_that_cannot_be_opened_is_a_fault_until_it_can():
@@ -890,12 +890,12 @@ def test_a_socket_that_cannot_be_opened_is_a_fault_until_it_can():
     )
     host.start(configuration_of(instance()))
     wait(host, 8.0)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     assert str(machine(host).reason) == "cannot open a raw socket for VRRP: not permitted (run as root)"
     assert [event.state for event in host.events] == ["FAULT"], "a retry does not change the state"
     refused = False
     wait(host, 64.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_rejected_address_is_logged_once_for_each_level_and_retried():
@@ -922,12 +922,12 @@ def test_node_that_rejects_every_vip_lets_the_other_become_master():
     for host, priority in zip(hosts, (150, 100), strict=True):
         host.start(configuration_of(instance(priority=priority)))
     wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
+    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
     assert "Permission denied" in str(machine(hosts[0]).reason)
     assert "MASTER" not in [event.state for event in hosts[0].events], "MASTER is not reported without the addresses"
     hosts[0].kernel.add = add
     wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_rejected_address_is_retried_silently_and_forgotten_when_unconfigured():
@@ -940,11 +940,11 @@ def test_rejected_address_is_retried_silently_and_forgotten_when_unconfigured():
     hosts[0].kernel.add(InterfaceAddress(hosts[0].kernel.links["eth0"].index, "10.0.0.77", 24))
     hosts[0].observe()
     wait(hosts[0], 30.0)
-    assert (machine(hosts[0]).state, len(hosts[0].events)) == (State.FAULT, event_count), "a retry does not change the state"
+    assert (machine(hosts[0]).state, len(hosts[0].events)) == (VrrpState.FAULT, event_count), "a retry does not change the state"
     for host, priority in zip(hosts, (150, 100), strict=True):
         host.reload(configuration_of(instance(priority=priority)))
     wait(hosts[0], 10.0)
-    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_rejected_address_is_forgotten_with_its_interface():
@@ -954,14 +954,14 @@ def test_rejected_address_is_forgotten_with_its_interface():
     for host, priority in zip(hosts, (150, 100), strict=True):
         host.start(configuration_of(instance(priority=priority, addresses=(elsewhere,))))
     wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
+    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
     hosts[0].kernel.remove_link("eth1")
     hosts[0].observe()
     assert "Permission denied" not in str(machine(hosts[0]).reason)
     hosts[0].kernel.add = add
     hosts[0].kernel.add_link("eth1")
     hosts[0].observe()
-    assert machine(hosts[0]).state is State.BACKUP, "without a trial"
+    assert machine(hosts[0]).state is VrrpState.BACKUP, "without a trial"
 
 
 def test_fault_ends_when_the_kernel_accepts_one_of_the_vips():
@@ -971,10 +971,10 @@ def test_fault_ends_when_the_kernel_accepts_one_of_the_vips():
     for host, priority in zip(hosts, (150, 100), strict=True):
         host.start(configuration_of(instance(priority=priority, excluded_addresses=(VirtualAddress(address="10.0.0.8"),))))
     wait(hosts[0], 30.0)
-    assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
+    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
     hosts[0].kernel.add = add
     wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 @pytest.mark.parametrize("grouped", [False, True])
@@ -1009,7 +1009,7 @@ def test_master_that_cannot_restore_one_vip_serves_the_others_until_it_is_preemp
     assert [[event.state for event in host.events[1:]] for host in hosts] == [["MASTER", "BACKUP"], ["MASTER"]]
     hosts[0].kernel.add = add
     wait(hosts[0], 15.0)
-    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_one_node_becomes_master_if_all_reject_every_vip():
@@ -1018,12 +1018,12 @@ def test_one_node_becomes_master_if_all_reject_every_vip():
         reject_address(host)
         host.start(configuration_of(instance(priority=priority)))
     wait(hosts[0], 40.0)
-    assert [machine(host).state for host in hosts].count(State.MASTER) == 1
-    (master,) = (host for host in hosts if machine(host).state is State.MASTER)
+    assert [machine(host).state for host in hosts].count(VrrpState.MASTER) == 1
+    (master,) = (host for host in hosts if machine(host).state is VrrpState.MASTER)
     assert machine(master).priority == 1
     events = len(master.events)
     wait(master, 60.0)
-    assert machine(master).state is State.MASTER
+    assert machine(master).state is VrrpState.MASTER
     assert len(master.events) == events
 
 
@@ -1053,7 +1053,7 @@ def test_results_for_a_removed_router_are_ignored():
     host = started()
     host._send_input(SocketFailed("W", "late"))
     host._send_input(SendFailed("W", PEER, "late"))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 # -- adverts ----------------------------------------------------------------------------------------------------------
@@ -1069,14 +1069,14 @@ def test_rejected_adverts_are_counted_and_logged_once():
     counted = machine(host).counters.refused
     assert counted == {"own": 3, "truncated": 6, "length": 3}
     assert sum("further ones are counted but not logged" in text for text in texts(host)) == 2
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_adverts_with_a_vrid_of_no_local_router_are_counted():
     host = started()
     receive_advert(host, 200, vrid=99)
     assert host.engine.receiver.unknown["unknown_virtual_router"] == 1
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_ttl_is_checked_for_multicast_only():
@@ -1139,7 +1139,7 @@ def test_tentative_address_is_not_used_as_source():
     host.kernel.addresses[-1] = ObservedAddress(InterfaceAddress(1, "fe80::1", 64))
     host.observe()
     wait(host, 5.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert ("eth0", "fe80::9") in addresses(host)
 
 
@@ -1155,14 +1155,14 @@ def test_ah_rejects_replayed_and_forged_adverts():
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent))
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent + 5, key=b"guessed\0"))
     host.deliver("eth0", PEER, "224.0.0.18", wire.encode(Advert(2, 51, 200, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18"))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert {**machine(host).counters.refused} == {"sequence_number": 1, "authentication": 1, "truncated": 1}
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent + 5))
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent + 5))
     assert machine(host).counters.refused["sequence_number"] == 2
     wait(host, 10.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert host.engine.routers["V"].adverts._sequence > sent + 5  # the sequence continues from the previous master's
 
 
@@ -1186,12 +1186,12 @@ def test_auth_hmac_accepts_only_fresh_adverts_with_a_known_key():
         signed_advert(now + 6.0),
     ):
         host.deliver("eth0", PEER, "224.0.0.18", refused)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     refusals = {"not_signed": 1, "authentication": 1, "unknown_key": 1, "time_window": 2}
     assert {**machine(host).counters.refused} == refusals
     for key, secret in ((1, SECRET), (2, SECRET[::-1])):  # both keys are valid during a key rotation
         host.deliver("eth0", PEER, "224.0.0.18", signed_advert(now + key / 10, key=key, secret=secret))
-        assert machine(host).state is State.BACKUP
+        assert machine(host).state is VrrpState.BACKUP
     host.deliver("eth0", PEER, "224.0.0.18", signed_advert(now + 0.2, key=2, secret=SECRET[::-1]))
     assert machine(host).counters.refused["sequence_number"] == 1
 
@@ -1241,18 +1241,18 @@ def test_signed_ipv6_adverts_use_the_configured_checksum():
         host.start(configuration_of(instance(**settings, priority=priority, addresses=(address,), auth_hmac=SIGNING)))
         hosts.append(host)
     simulation.run(10.0)
-    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_unreadable_key_file_is_a_fault():
     unread = AuthHmac((HmacKey(1, file="/etc/relevo/key"),), active_key=1)
     host = started(instance(auth_hmac=unread))
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     assert str(machine(host).reason) == "cannot read auth_hmac key 1 from its file"
     read = unread.with_files({"/etc/relevo/key": b"hex:" + SECRET.hex().encode()})
     host.reload(configuration_of(instance(auth_hmac=read)))
     wait(host, 5.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 # -- shutdown and restart ---------------------------------------------------------------------------------------------
@@ -1284,7 +1284,7 @@ def test_restarted_worker_resumes_as_master():
     host.crash()
     host.operations.clear()
     host.start(configuration_of(instance()), ResumeState(masters=frozenset({"V"}), placed=placed))
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert host.operations == [], "the address is never removed"
     host.crash()
     host.start(configuration_of(), ResumeState(placed=placed))
@@ -1355,12 +1355,12 @@ def observe(host, kind, name, value):
 @pytest.mark.parametrize(
     ("is_refused", "priorities", "state"),
     [
-        (False, (100, 100), State.MASTER),
-        (True, (100, 100), State.BACKUP),
-        (True, (90, 100), State.BACKUP),
-        (True, (100, 90), State.MASTER),
-        (True, (200, 100), State.MASTER),
-        (True, (1, 1), State.MASTER),
+        (False, (100, 100), VrrpState.MASTER),
+        (True, (100, 100), VrrpState.BACKUP),
+        (True, (90, 100), VrrpState.BACKUP),
+        (True, (100, 90), VrrpState.MASTER),
+        (True, (200, 100), VrrpState.MASTER),
+        (True, (1, 1), VrrpState.MASTER),
     ],
 )
 def test_node_with_a_refused_script_preempts_only_a_failing_master(is_refused, priorities, state):
@@ -1371,29 +1371,29 @@ def test_node_with_a_refused_script_preempts_only_a_failing_master(is_refused, p
         receive_adverts(host, priority, seconds=5)
     assert machine(host).state is state
     wait(host, 4.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
     host = start_with_trackers(configuration, chk=1)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     observe(host, SCRIPT, "chk", 0)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
     assert "(V) vrrp_script chk failed" in texts(host)
     assert addresses(host) == {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
     observe(host, SCRIPT, "chk", 1)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
 
 
 @pytest.mark.parametrize(
     ("value", "weights", "command", "state", "priority"),
     [
-        (0, (-60, 0), "/bin/new", State.MASTER, 150),
-        (0, (-60, 0), "/bin/check", State.FAULT, 150),
-        (0, (0, 0), "/bin/new", State.FAULT, 150),
-        (0, (-60, -60), "/bin/new", State.MASTER, 90),
-        (1, (20, 30), "/bin/new", State.MASTER, 180),
+        (0, (-60, 0), "/bin/new", VrrpState.MASTER, 150),
+        (0, (-60, 0), "/bin/check", VrrpState.FAULT, 150),
+        (0, (0, 0), "/bin/new", VrrpState.FAULT, 150),
+        (0, (-60, -60), "/bin/new", VrrpState.MASTER, 90),
+        (1, (20, 30), "/bin/new", VrrpState.MASTER, 180),
     ],
 )
 def test_result_of_a_replaced_command_causes_nothing_new(value, weights, command, state, priority):
@@ -1409,7 +1409,7 @@ def test_tracker_weight_changes_the_priority_and_is_logged():
     observe(host, FILE, "mode", 10)
     assert machine(host).priority == 170
     observe(host, SCRIPT, "chk", 0)
-    assert (machine(host).state, machine(host).priority) == (State.MASTER, 130)
+    assert (machine(host).state, machine(host).priority) == (VrrpState.MASTER, 130)
     assert "(V) Changing effective priority from 170 to 130" in texts(host)
 
 
@@ -1423,11 +1423,11 @@ def test_notify_priority_changes_emits_events():
 def test_instance_waits_for_the_first_result_of_unweighted_trackers():
     _, configuration = tracking(Tracked(SCRIPT, "chk"), Tracked(SCRIPT, "other", -5))
     host = start_with_trackers(configuration)
-    assert machine(host).state is State.INIT
+    assert machine(host).state is VrrpState.INIT
     assert str(machine(host).reason) == "waiting for the first result of vrrp_script chk"
     assert addresses(host) == {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
     observe(host, SCRIPT, "chk", 1)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
 
 
 def test_a_first_failure_is_a_fault_at_once():
@@ -1442,9 +1442,9 @@ def test_the_members_of_a_group_wait_for_each_other():
     other = instance("W", virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.8"),))
     group = SyncGroup(name="G", members=("V", "W"))
     host = start_with_trackers(Configuration(vrrp_instances=(one, other), sync_groups=(group,), trackers=configuration.trackers))
-    assert {machine(host, name).state for name in "VW"} == {State.INIT}
+    assert {machine(host, name).state for name in "VW"} == {VrrpState.INIT}
     observe(host, SCRIPT, "chk", 1)
-    assert {machine(host, name).state for name in "VW"} == {State.BACKUP}
+    assert {machine(host, name).state for name in "VW"} == {VrrpState.BACKUP}
 
 
 @pytest.mark.parametrize(("result", "state"), [(1, "BACKUP"), (0, "FAULT")])
@@ -1460,7 +1460,7 @@ def test_a_script_that_cannot_be_observed_is_not_tracked():
     host = start_with_trackers(configuration)
     observe(host, SCRIPT, "chk", None)
     wait(host, 5.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_script_tracked_by_a_reload_keeps_the_state_until_its_first_result():
@@ -1468,9 +1468,9 @@ def test_script_tracked_by_a_reload_keeps_the_state_until_its_first_result():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
     host.reload(configuration)
     wait(host, 3.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     observe(host, SCRIPT, "chk", 0)
-    assert machine(host).state is State.FAULT
+    assert machine(host).state is VrrpState.FAULT
 
 
 def test_an_observation_of_a_removed_source_is_ignored():
@@ -1480,7 +1480,7 @@ def test_an_observation_of_a_removed_source_is_ignored():
     observe(host, SCRIPT, "chk", 0)  # it was in flight
     host.reload(configuration)
     wait(host, 3.0)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_restarted_worker_keeps_the_tracker_values():
@@ -1489,7 +1489,7 @@ def test_restarted_worker_keeps_the_tracker_values():
     host.crash()
     host.start(configuration, ResumeState(masters=frozenset({"V"}), placed=host.local.placed))
     host.simulation.run(host.simulation.now + 0.1)
-    assert (machine(host).state, machine(host).priority) == (State.MASTER, 110)
+    assert (machine(host).state, machine(host).priority) == (VrrpState.MASTER, 110)
 
 
 # -- other behaviour ----------------------------------------------------------------------------------------------------
@@ -1499,9 +1499,9 @@ def test_nothing_is_taken_over_during_the_startup_delay():
     host = make_host()
     host.start(configuration_of(instance(priority=150)), ResumeState(hold_s=10.0))
     host.simulation.run(13.3)
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
     host.simulation.run(13.7)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 @pytest.mark.parametrize(
@@ -1523,7 +1523,7 @@ def test_an_owner_may_ignore_adverts():
     advert = Advert(2, 51, 255, 1.0, ("10.0.0.9",))
     payload = wire.encode(advert, "10.0.0.7", "224.0.0.18")
     host.engine.receive(PacketReceived(frozenset(("V",)), payload, Envelope("10.0.0.7", "224.0.0.18", 255)), host.simulation.now)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
 
 
 def test_an_advert_of_lower_priority_is_noticed_by_a_master():

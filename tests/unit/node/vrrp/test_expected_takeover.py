@@ -2,9 +2,9 @@
 
 import pytest
 
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, Endpoint, GlobalDefs, Protocol, SyncGroup, VirtualAddress, VirtualServer
 from relevo.model.configuration import SyncDaemon
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.expected_takeover import ExpectedTakeover
 from relevo.wire import vrrp as wire
 from tests.unit.node.vrrp.simulated_host import PEER, VIP, instance, machine, make_host, wait
@@ -44,7 +44,7 @@ def test_prediction_is_the_time_of_the_takeover(priority):
     wait(host, 0.01)
     predicted = due(host)
     wait(host, 5)
-    assert machine(host).state is State.MASTER
+    assert machine(host).state is VrrpState.MASTER
     assert machine(host).since == pytest.approx(predicted)
     assert due(host) is None
 

@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
 from relevo.model import Configuration, GlobalDefs
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import SendGarp
 from relevo.node.vrrp.inputs import AddressClaimed, PlaneFailing, Stalled
 from relevo.wire.netlink.rtnetlink import Ipv4Setting
@@ -59,7 +59,7 @@ def test_failed_data_plane_keeps_the_priority_until_a_reload_allows_the_failover
     host, _ = start(instance(), extensions=False)
     wait(host, 5.0)
     host._send_input(PlaneFailing(frozenset({"V"}), has_failed=True))
-    assert (machine(host).state, machine(host).priority) == (State.MASTER, 100)
+    assert (machine(host).state, machine(host).priority) == (VrrpState.MASTER, 100)
     host.reload(configuration(instance(), extensions=True))
     assert machine(host).priority == 1
 

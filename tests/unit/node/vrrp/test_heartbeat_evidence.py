@@ -6,7 +6,7 @@ import pytest
 
 from relevo.fsm.base import NextUpdate
 from relevo.fsm.heartbeat import Liveness
-from relevo.fsm.vrrp import State
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.heartbeat import evidence
 from relevo.node.vrrp.heartbeat.decision import NONE, WITNESS
 from tests.unit.node.vrrp.simulated_host import instance
@@ -17,7 +17,7 @@ def view(monkeypatch):
     """A backup's view of a master whose host went down at 100 s. The detection time is 0.5 s."""
     peer = Mock(is_alive=False, refused=False, receives_us=True, liveness=Liveness.LOST, unreachable_since=100.0)
     peer.statuses = [Mock(router=1)]
-    router = Mock(instance=instance(), machine=Mock(instance=instance(), state=State.BACKUP, since=100.0))
+    router = Mock(instance=instance(), machine=Mock(instance=instance(), state=VrrpState.BACKUP, since=100.0))
     master = Mock(peer=peer, router=router, is_master=True, advert_at=99.5, overdue_at=101.0, advertised_in_silence=False)
     monkeypatch.setattr(evidence, "PeerInstance", lambda *_: master)
     context = Mock(routers={"V": router}, peers=Mock(heartbeats=lambda: [peer]))
@@ -41,7 +41,7 @@ def is_gone(view):
         ("master.peer.receives_us", False),
         ("master.peer.liveness", Liveness.DOUBTED),
         ("master.router.machine.since", 100.1),
-        ("master.router.machine.state", State.FAULT),
+        ("master.router.machine.state", VrrpState.FAULT),
         ("network.host_replies.return_value", None),
         ("network.is_probed.return_value", False),
         ("network.reach", {}),

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import IgnoreGarp, SetLinkDown, SetLinkMode, SetLinkUp
 from relevo.node.vrrp.engine import EffectBuffer
 from relevo.node.vrrp.inputs import NetworkState
@@ -19,7 +19,7 @@ def test_macvlan_in_the_mode_vepa_becomes_private_in_place():
     host.kernel.set_mode(MACVLAN.name, MACVLAN_VEPA)
     host.reload(configuration_of(ROUTER))
     link = host.kernel.links[MACVLAN.name]
-    assert (link.index, link.mode, link.up, machine(host).state) == (index, MACVLAN_PRIVATE, True, State.MASTER)
+    assert (link.index, link.mode, link.up, machine(host).state) == (index, MACVLAN_PRIVATE, True, VrrpState.MASTER)
 
 
 def test_macvlan_is_changed_only_while_it_is_down_when_the_master_changes():

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import State
 from relevo.model import VirtualAddress
 from relevo.model.link import Link
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import AddAddress, RemoveAddress
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NetworkState, ObservedAddress
 from relevo.node.vrrp.reconcile_addresses import OWN_ADDRESS_WAIT_S, RESTORE_PAUSE_S, VIRTUAL_LINK_METRIC, addition
@@ -33,7 +33,7 @@ def test_own_address_is_primary_again_after_a_flush(pause_s, meanwhile):
     assert on_eth1(host) == meanwhile
     host.kernel.add(OWN)
     host.observe()
-    assert (on_eth1(host), machine(host).state) == (["10.0.1.1", "10.0.1.8", "10.0.1.9"], State.MASTER)
+    assert (on_eth1(host), machine(host).state) == (["10.0.1.1", "10.0.1.8", "10.0.1.9"], VrrpState.MASTER)
 
 
 def test_vip_that_the_kernel_has_promoted_becomes_secondary_to_a_new_own_address():
@@ -94,7 +94,7 @@ def test_unicast_router_announces_its_source_when_it_leaves_fault(peers, announc
     assert [announced[1:] for announced in host.announced] == [("eth0", "10.0.0.1")] * announcements
 
 
-@pytest.mark.parametrize(("priority", "state"), [(200, State.BACKUP), (100, State.MASTER)])
+@pytest.mark.parametrize(("priority", "state"), [(200, VrrpState.BACKUP), (100, VrrpState.MASTER)])
 def test_master_that_advertises_from_its_vip_distinguishes_other_adverts_by_priority(priority, state):
     host = started(instance(source_address="10.0.0.9"))
     assert host.engine.receiver._watched.shared == {"10.0.0.9"}
@@ -107,7 +107,7 @@ def test_planned_failover_from_a_shared_source_ends_with_an_advert_of_equal_prio
     host._send_input(FailoverRequested("V"))
     wait(host, 0.6)
     receive_advert(host, 100, source="10.0.0.9")
-    assert machine(host).state is State.BACKUP
+    assert machine(host).state is VrrpState.BACKUP
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from __future__ import annotations
 import math
 from typing import ClassVar, Final
 
+from relevo.backoff import next_delay
 from relevo.fsm import check as checking
 from relevo.model import Protocol
 from relevo.model.checks import TrackerCheck
@@ -120,7 +121,7 @@ class PassiveChecks(Component[Effect]):
             trigger.next_at, trigger.hold_off_s = now, 0.0  # the reports were correct, so the next one need not wait
             if trigger.is_suspect and not runner.machine.passes:
                 checks.probe_early(runner, now + trigger.recheck_s)
-                trigger.recheck_s = min(2 * trigger.recheck_s, runner.check.timing.delay_loop_s)
+                trigger.recheck_s = next_delay(trigger.recheck_s, runner.check.timing.delay_loop_s)
         return effects
 
     def discards(self, finished: ProbeFinished, now: float) -> bool:

@@ -28,6 +28,7 @@ from relevo.model.service_table import (
     ServiceEntry,
     ServiceState,
 )
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.balancer.table.operations import key_of
 from relevo.node.balancer.table.plane_table import name_services
 from relevo.node.vrrp.effects import InstanceHandover
@@ -153,7 +154,7 @@ class DeletedServices:
         """In a planned failover, the scripts for BACKUP start while the node still has the VIPs."""
         instances = (each for each in self._configuration.vrrp_instances if each.name == handover.name)
         vips = {vip.address for instance in instances for vip in instance.all_addresses}
-        self._releasing = self._releasing - vips if handover.target == "MASTER" else self._releasing | vips
+        self._releasing = self._releasing - vips if handover.target == VrrpState.MASTER else self._releasing | vips
 
     def record_table(self, observed: Iterable[ServiceState]) -> None:
         self._installed.update(state.service.key for state in observed)

@@ -21,8 +21,8 @@ from typing import Final
 import msgspec
 
 from relevo.fsm.base import NextUpdate
-from relevo.fsm.vrrp import State
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.heartbeat.evidence import EvidenceCollector
 from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
@@ -64,7 +64,7 @@ class EstablishedMaster:
                 continue
             if other.key in self._evidence.unreachable:
                 self._takeovers[other.key] = _Takeover(other)
-            elif other.key in previous and other.router.machine.state is State.MASTER:
+            elif other.key in previous and other.router.machine.state is VrrpState.MASTER:
                 previous[other.key].other = other
                 if self._is_contested(previous[other.key], now):
                     self._takeovers[other.key] = previous[other.key]
@@ -100,7 +100,7 @@ class EstablishedMaster:
 
     def _confirm(self, takeover: _Takeover, standby: Standby, now: float) -> None:
         router = takeover.other.router
-        is_master = router.machine.state is State.MASTER
+        is_master = router.machine.state is VrrpState.MASTER
         if is_master:
             takeover.was_partitioned |= self._network.reach.get(router.instance.interface) is Reachability.NONE
         serves = is_master and self._network.reaches_clients(router.instance.interface)

@@ -7,7 +7,7 @@ from typing import Final
 from relevo.fsm.base import NextUpdate
 from relevo.fsm.evidence import detection_s
 from relevo.fsm.heartbeat import DOUBTED_AFTER_S, Liveness
-from relevo.fsm.vrrp import State
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.heartbeat.decision import NONE, WITNESS, Evidence, has_worse_reach
 from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
@@ -63,7 +63,7 @@ class EvidenceCollector:
         self._advertising_peers = {other.peer.address for other in self.others if other.advertised_in_silence}
         self.partitioned = {other.key: other for other in self.others if other.peer.is_alive and self._is_partitioned(other, now)}
         unreachable = (other for other in self.others if not other.peer.is_alive and self._is_master_without_adverts(other, now))
-        self.unreachable = {other.key: other for other in unreachable if other.router.machine.state is State.BACKUP}
+        self.unreachable = {other.key: other for other in unreachable if other.router.machine.state is VrrpState.BACKUP}
         self._unconfirmed &= self.unreachable.keys()
         self._worse_since = {key: at for key, at in self._worse_since.items() if key in self.partitioned}
         return self.others
@@ -75,7 +75,7 @@ class EvidenceCollector:
         machine = other.router.machine
         if machine.instance.name in self.isolated:
             return True
-        if machine.state is not State.BACKUP and not machine.has_addresses:
+        if machine.state is not VrrpState.BACKUP and not machine.has_addresses:
             return False
         # The peer needs this node's probe results if it misses this master's adverts, or has stepped down as isolated.
         is_needed = bool(other.status.counterpart) and (machine.has_addresses or not other.status.priority)

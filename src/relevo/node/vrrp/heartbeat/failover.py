@@ -28,10 +28,10 @@ from relevo.fsm.heartbeat import (
 )
 from relevo.fsm.preemption import Preemption
 from relevo.fsm.reporting import set_problems
-from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import SubjectKind, owners
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.arp_prober import ArpProber
 from relevo.node.vrrp.effects import Effect, PublishInstanceStatus, SecondMasterEnded
 from relevo.node.vrrp.garp import GarpScheduler
@@ -183,10 +183,10 @@ class HeartbeatFailover:
         return effects + self._publish(now)
 
     def _take_over_alone(self, now: float) -> list[Effect]:
-        backups = [router for router in self._context.routers.values() if router.machine.state is State.BACKUP]
+        backups = [router for router in self._context.routers.values() if router.machine.state is VrrpState.BACKUP]
         effects = self._last_candidate.evaluate(self.evidence.by_instance, now)
         for router in backups:
-            if router.machine.state is State.MASTER:
+            if router.machine.state is VrrpState.MASTER:
                 self._vrrp_takeovers[router.instance.name] = now + router.machine.master_down_s(), False
         return effects
 
@@ -206,9 +206,9 @@ class HeartbeatFailover:
         and wait for the whole master-down time, so heartbeats would prolong the outage. Priority 0 leaves only the skew time.
         """
         failed = [other for other in others if other.key in self._stepped_down_for and not other.peer.is_alive]
-        recovering = [other for other in failed if other.router.machine.state is State.FAULT]
+        recovering = [other for other in failed if other.router.machine.state is VrrpState.FAULT]
         self._stepped_down_for = {other.key for other in (*isolated_from, *recovering)}
-        recovered = (other for other in failed if other.router.machine.state is State.BACKUP)
+        recovered = (other for other in failed if other.router.machine.state is VrrpState.BACKUP)
         return [effect for other in recovered for effect in self._substitute_advert(other, PRIORITY_STOP, now)]
 
     def _hold_backups(
@@ -230,7 +230,7 @@ class HeartbeatFailover:
         effects: list[Effect] = []
         for other in others:
             has_returned = other.key in self._awaited and other.peer.is_alive and other.is_master
-            if has_returned and other.router.machine.state is State.BACKUP:
+            if has_returned and other.router.machine.state is VrrpState.BACKUP:
                 effects += self._substitute_advert(other, other.status.priority, now)
         unreachable = [other for other in to_fence if other.key in self.evidence.unreachable]
         self._awaited = {other.key for other in (*unreachable, *tolerated) if other.peer.liveness is Liveness.LOST}
@@ -267,7 +267,7 @@ class HeartbeatFailover:
             is_known = other.has_resigned and now < other.overdue_at
             has_restarted = machine.is_overdue and not other.status.master  # it has returned as a backup before it was fenced
             # Another master would reply to a real advert with priority 0, but it does not receive this one.
-            is_followed = machine.state is State.BACKUP and machine.master_address in ("", other.status.source)
+            is_followed = machine.state is VrrpState.BACKUP and machine.master_address in ("", other.status.source)
             # This backup's own link may have lost the advert. It must not overtake another backup that has received it.
             backups = (each for each in self.evidence.alive(machine.instance.name) if each is not other and each.status.priority)
             may_be_first = other.shares_path or not any(backups)
@@ -277,7 +277,7 @@ class HeartbeatFailover:
                 self._record_shortened_wait(other, other.advert_at)
             elif other.key in self._resigned and other.status.priority:
                 self._resigned.remove(other.key)
-                if machine.state is State.MASTER and not other.status.master:  # the first announcement may have been lost too
+                if machine.state is VrrpState.MASTER and not other.status.master:  # the first announcement may have been lost too
                     self._announcements.announce_all(other.router, machine.instance.garp.lower_prio_repeat, now)
         return effects
 
@@ -302,7 +302,7 @@ class HeartbeatFailover:
         for name, (at, is_unreachable) in pending.items():
             if at <= now or (router := self._context.routers.get(name)) is None:
                 continue
-            if router.machine.state is State.MASTER:
+            if router.machine.state is VrrpState.MASTER:
                 early_s = (at - router.machine.since) % router.instance.advert_interval_s if is_unreachable else 0.0
                 self._announcements.announce_all(router, router.instance.garp.repeat, at - early_s)
             else:
@@ -318,7 +318,7 @@ class HeartbeatFailover:
         were_possible, were_cut_off = self._possible_masters, self._still_cut_off
         self._possible_masters, self._still_cut_off = set(), {}
         effects: list[Effect] = []
-        for other in (other for other in others if other.router.machine.state is State.MASTER):
+        for other in (other for other in others if other.router.machine.state is VrrpState.MASTER):
             was_possible = other.key in were_possible
             rivals = [each for each in self.evidence.by_instance[other.key[0]] if each.status.master and each.is_preferred]
             if self._may_be_master(other, now, was_possible=was_possible, has_rivals=bool(rivals)):
@@ -358,8 +358,8 @@ class HeartbeatFailover:
             status = InstanceStatus(
                 number,
                 machine.own_address,
-                published_priority(machine) if machine.state in (State.MASTER, State.BACKUP) else PRIORITY_STOP,
-                master=machine.state is State.MASTER,
+                published_priority(machine) if machine.state in (VrrpState.MASTER, VrrpState.BACKUP) else PRIORITY_STOP,
+                master=machine.state is VrrpState.MASTER,
                 misses_adverts=bool(missed),
                 master_source=next((other.status.source for other in alive if other.is_master), ""),
                 has_given_up=has_given_up(router),
@@ -415,10 +415,10 @@ def _can_serve(preemption: Preemption) -> bool:
     return preemption.can_serve and not (is_waiting or preemption.suppressed)
 
 
-def _problem(state: State, missed: list[PeerInstance], missing_ours: list[PeerInstance]) -> Reason | None:
-    if state is State.BACKUP and missed:
+def _problem(state: VrrpState, missed: list[PeerInstance], missing_ours: list[PeerInstance]) -> Reason | None:
+    if state is VrrpState.BACKUP and missed:
         return Reason(ReasonKind.ADVERTS_MISSING, (missed[0].status.source,))
-    if state is State.MASTER and (other := next(iter(missed + missing_ours), None)):
+    if state is VrrpState.MASTER and (other := next(iter(missed + missing_ours), None)):
         return Reason(ReasonKind.BOTH_SERVE if other.is_master else ReasonKind.ADVERTS_NOT_DELIVERED, (other.status.source,))
     return None
 
@@ -447,5 +447,5 @@ class FastAdverts:
             return []
         self.send_at = now + INTERVAL_S if now < self._until else None
         routers = filter(None, map(self._context.routers.get, self._names))
-        masters = (router for router in routers if router.machine.state is State.MASTER)
+        masters = (router for router in routers if router.machine.state is VrrpState.MASTER)
         return [packet for router in masters for packet in router.send(router.machine.master_advert_priority)]

@@ -18,8 +18,8 @@ from relevo.fsm import vrrp
 from relevo.fsm.base import NextUpdate
 from relevo.fsm.fault_kinds import GROUP_FAULT, TRACKER_FAULTS
 from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, Liveness
-from relevo.fsm.vrrp import State
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
 from relevo.node.vrrp.router import Router
@@ -36,9 +36,9 @@ OFFER_S: Final = 0.05
 def has_given_up(router: Router) -> bool:
     """Return the value of that field in this node's heartbeats."""
     machine = router.machine
-    if machine.state is State.FAULT:
+    if machine.state is VrrpState.FAULT:
         return True
-    return machine.service_failed and machine.state in (State.MASTER, State.BACKUP)
+    return machine.service_failed and machine.state in (VrrpState.MASTER, VrrpState.BACKUP)
 
 
 class LastCandidate:
@@ -107,7 +107,7 @@ class LastCandidate:
 
 def _is_candidate(router: Router) -> bool:
     machine, preemption = router.machine, router.machine.preemption
-    if machine.state is not State.BACKUP or not router.opened:
+    if machine.state is not VrrpState.BACKUP or not router.opened:
         return False
     return preemption.can_serve and not (preemption.pending_tracker or preemption.refused_tracker)
 

@@ -10,8 +10,9 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, PeerLiveness
-from relevo.fsm.vrrp import State, VrrpMachine
+from relevo.fsm.vrrp import VrrpMachine
 from relevo.model import Configuration
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.router import Router
 from relevo.wire.cluster.heartbeat import MAX_INSTANCES, InstanceStatus, router_key
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
@@ -80,7 +81,7 @@ class PeerInstance(NamedTuple):
 
 
 def published_priority(machine: VrrpMachine) -> int:
-    return machine.master_advert_priority if machine.state is State.MASTER else machine.priority
+    return machine.master_advert_priority if machine.state is VrrpState.MASTER else machine.priority
 
 
 def covered_instances(configuration: Configuration) -> dict[str, int]:
