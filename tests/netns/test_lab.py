@@ -182,7 +182,7 @@ def test_drill_passes_when_directors_are_also_real_servers() -> None:
     outcomes = {each["step"]: (each["passed"], each["measured"]) for each in json.loads(out)}
     assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == []
     assert process.returncode == 0, errors
-    assert "3 directors" in outcomes["start the servers and the directors"][1]
+    assert "3 nodes" in outcomes["start the servers and the nodes"][1]
     assert "director-1 100, director-2 100, director-3 100" in outcomes["web: balance 300 requests by weight"][1]
 
 
@@ -197,7 +197,7 @@ def test_drill_passes_with_bgp_ecmp() -> None:
     out, errors = process.communicate(timeout=240)
     outcomes = {each["step"]: (each["passed"], each["measured"]) for each in json.loads(out)}
     assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == [], errors
-    assert {"crash a director", "reboot the crashed director", "drain another director (relevo failover bgp)"} <= outcomes.keys()
+    assert {"crash a node", "reboot the crashed node", "drain another node (relevo failover bgp)"} <= outcomes.keys()
 
 
 @pytest.mark.full

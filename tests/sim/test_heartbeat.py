@@ -581,7 +581,7 @@ def test_silent_witness_is_reported_before_it_blocks_fencing():
     assert cluster.problems("a") == cluster.problems("b") == [("witness_unreachable", "no_arp_reply")]
     cluster.crash("a")
     assert (cluster.run(4.0), runs) == ("", [])
-    assert ("not_fenced", "witness_unreachable") in cluster.problems("b")
+    assert ("not_fenced", "no_witness_reply") in cluster.problems("b")
     cluster.router.kernel.add(InterfaceAddress(cluster.router.kernel.links["eth0"].index, "10.0.0.253", 24))
     cluster.run(0.5)
     assert (runs, cluster.problems("b")) == (["10.0.0.1"], [("not_fenced", "text")])

@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from relevo.alerts.alert_texts import StoredAlert
-from relevo.alerts.legacy_queue import SUFFIX, convert_eml
 from relevo.alerts.spool import Spool, Unsaved
+from relevo.migrations.eml_alerts import SUFFIX, convert_eml
 from tests.unit.file_system import full_disk
 
 

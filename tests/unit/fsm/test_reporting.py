@@ -17,7 +17,7 @@ KIND = Kind.SERVERS_DOWN
 def test_problem_is_raised_as_a_warning_if_it_has_a_reason_and_cleared_otherwise():
     assert raise_or_clear(KIND, "a", "timeout") == RaiseProblem(KIND, "a", "timeout", Level.WARNING)
     assert raise_or_clear(KIND, "a", "") == ClearProblem(KIND, "a")
-    assert process_limits_report("vrrp", []) == ClearProblem(Kind.PROCESS_LIMITED, "process vrrp")
+    assert process_limits_report("vrrp", []) == ClearProblem(Kind.PROCESS_LIMITED, "VRRP process")
 
 
 def test_setting_problems_clears_those_of_all_other_subjects():

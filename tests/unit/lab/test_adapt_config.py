@@ -71,7 +71,7 @@ def test_two_node_nat_example_has_five_servers_and_a_client() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("global_defs { directors 2001:db8::1 2001:db8::2 }\n", "only IPv4 between the directors"),
+        ("global_defs { directors 2001:db8::1 2001:db8::2 }\n", "only IPv4 between the nodes"),
         ("virtual_server 2001:db8::1 80 {\nprotocol TCP\nreal_server 2001:db8::2 80 {\n}\n}\n", "IPv4"),
     ],
 )

@@ -152,7 +152,7 @@ def test_active_active_pair_fails_over_and_back(tmp_path: Path, monkeypatch: pyt
     second = "vrrp_instance W {\ninterface eth0\nversion 3\nvirtual_router_id 2\npriority %d\nadvert_int 0.1\nsmtp_alert\n"
     text = FILE + second + "virtual_ipaddress { 127.0.43.101 }\n}\n"
     with drill_for(tmp_path, text % (150, 100), text % (100, 150)) as steps:
-        assert steps.start.start_cluster().endswith("not tested because another director is preferred: W")
+        assert steps.start.start_cluster().endswith("not tested because another node is preferred: W")
         assert steps.start.check_vips().startswith("127.0.43.100 on director-1")
         assert steps.failover.stop_master().startswith("director-2 is master; outage ")
         assert steps.failover.restart_preferred_master().startswith("director-1 is master")

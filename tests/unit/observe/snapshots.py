@@ -172,7 +172,7 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
     "the backup is unreachable": (
      node(balancer={"unreachable_directors": (
          UnreachableDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
-     "warning peer_unreachable | director node-2 is unreachable and may not take over if this node fails, for 9.0 s | relevo "
+     "warning peer_unreachable | peer node-2 is unreachable and may not take over if this node fails, for 9.0 s | relevo "
      "cluster status"),
     "the backup receives no adverts": (node(vrrp=VrrpSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
      "warning backup_unreachable | peer 192.0.2.2 is not receiving adverts and may not take over if this node fails: no "
@@ -196,7 +196,7 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
      node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),
      "warning tracker_fails | VI_1 has a failed tracker: vrrp_script chk failed | relevo explain VI_1"),
     "nodes have different services": (node(balancer={"directors": (PEER, replace(PEER, name="node-2", services="b"))}),
-     "warning directors_differ | director node-2 has different settings from this node: virtual_server | relevo cluster status"),
+     "warning directors_differ | peer node-2 has different settings from this node: virtual_server | relevo cluster status"),
 }  # fmt: skip
 # The remaining kinds cannot be derived from the snapshot; components raise them.
 PROBLEMS |= {

@@ -77,7 +77,7 @@ def test_changed_forwarding_method_gets_a_path_check(status, impacts):
     new, failures = edited("lb_algo rr", "lb_kind DR"), PredictedFailures(state())
     results = {path: PathResult(path.key, path.server, status) for path in changed_paths(OLD, new)}
     failures.add_paths(results)
-    assert ([each.impact for each in path_impact(results)], list(changed_paths(OLD, FIRST_CHECK))) == (impacts * 2, [])
+    assert ([each.certainty for each in path_impact(results)], list(changed_paths(OLD, FIRST_CHECK))) == (impacts * 2, [])
     assert any(failures.outages(OLD, new)) == bool(failures.failed_trials) == (status is PathStatus.FAILED)
 
 

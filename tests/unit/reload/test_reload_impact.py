@@ -62,7 +62,7 @@ def predict(old, new, file=FILE, steps=(), **context):
 
 def predict_one(old, new, **context):
     (consequence,) = predict(old, new, **context)
-    return consequence.impact, str(consequence.reason)
+    return consequence.certainty, str(consequence.why)
 
 
 # -- settings without a rule ---------------------------------------------------------------------------------------------
@@ -91,7 +91,7 @@ def test_new_model_field_has_unknown_impact(monkeypatch):
         kind, off, on = with_extra_field(value)
         monkeypatch.setitem(RULES, kind, RULES[type(value)])
         ((rule, change),) = reload_impact._changes(off, on, "", ())
-        assert [(impact.impact, impact.subjects) for impact in rule(change, situation(whole, whole))] == [
+        assert [(impact.certainty, impact.subjects) for impact in rule(change, situation(whole, whole))] == [
             (NOT_KNOWN, ("new_setting",))
         ]
 
@@ -125,7 +125,7 @@ def test_changed_file_content_is_assessed_by_purpose():
         "future purpose": ReasonKind.IMPACT_UNKNOWN,
         "web": ReasonKind.WEB_RESTARTS,
     }
-    impacts = [(each.impact, each.reason.kind) for purpose in expected for each in reload_impact.file_impact(purpose, "/f", same)]
+    impacts = [(each.certainty, each.why.kind) for purpose in expected for each in reload_impact.file_impact(purpose, "/f", same)]
     assert impacts == [(HARMLESS if purpose == "web" else NOT_KNOWN, reason) for purpose, reason in expected.items()]
 
 
@@ -190,7 +190,7 @@ ENDS, PEER = Reason(ReasonKind.CONNECTIONS_END), ("10.0.0.2", "150")
 )
 def test_priority_change_is_assessed_against_known_priorities(running, new, impact, reason):
     assessed = predict("priority 100", new, running=running)[0]
-    assert (assessed.impact, assessed.reason) == (impact, Reason(reason[0], reason[1:]))
+    assert (assessed.certainty, assessed.why) == (impact, Reason(reason[0], reason[1:]))
 
 
 # -- changes -------------------------------------------------------------------------------------------------------------
@@ -243,7 +243,7 @@ def test_change_has_exactly_its_consequences(old, new, context, expected):
         return " ".join([ReasonKind(reason.kind).name, *map(kinds, reason.values)]) if isinstance(reason, Reason) else reason
 
     predicted = predict(old, new, **context)
-    assert "; ".join(f"{len(each.subjects)} {each.impact.name} {kinds(each.reason)}" for each in predicted) == expected
+    assert "; ".join(f"{len(each.subjects)} {each.certainty.name} {kinds(each.why)}" for each in predicted) == expected
 
 
 # -- checks --------------------------------------------------------------------------------------------------------------
@@ -269,38 +269,38 @@ def test_trial_result_of_changed_check_is_reported(result, impact, expected):
     edited = changed("path /", "path /health")
     first, second = checks.trial_impact(edited, {checks.select_trials(edited)[0]: result})
     down, _ = checks.trial_impact(edited, {edited[0].check: result}, [(SERVICE, edited[0].server.endpoint)])
-    assert (down.impact, down.reason) == (
+    assert (down.certainty, down.why) == (
         (HAPPENS, Reason(ReasonKind.CHECK_PASSES_AGAIN)) if result == Result() else (impact, expected)
     )
-    assert (first.impact, first.subjects, first.reason) == (impact, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",), expected)
-    assert (second.impact, second.reason.kind) == (NOT_KNOWN, ReasonKind.TRIAL_SKIPPED)
+    assert (first.certainty, first.subjects, first.why) == (impact, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",), expected)
+    assert (second.certainty, second.why.kind) == (NOT_KNOWN, ReasonKind.TRIAL_SKIPPED)
 
 
 def test_agent_check_has_a_known_impact_only_if_the_agent_reports_a_failure():
     edited = changed("HTTP_GET { url { path / } }", "AGENT_CHECK { connect_port 82 }")
     results = {edited[0].check: Result(detail="50%"), edited[1].check: Result(Failure.AGENT_SAYS, "down")}
     weighted, down = checks.trial_impact(edited, results)
-    assert (weighted.impact, weighted.reason, down.impact) == (NOT_KNOWN, Reason(ReasonKind.AGENT_ANSWERED, ("50%",)), HAPPENS)
+    assert (weighted.certainty, weighted.why, down.certainty) == (NOT_KNOWN, Reason(ReasonKind.AGENT_ANSWERED, ("50%",)), HAPPENS)
 
 
 def test_service_with_all_trials_failing_is_reported():
     edited = changed("path /", "path /health")
     *_, last = checks.trial_impact(edited, dict.fromkeys(checks.select_trials(edited), Result(Failure.STATUS, "500")))
-    assert (last.subjects, last.reason.kind) == ((SERVICE,), ReasonKind.ALL_FAIL)
+    assert (last.subjects, last.why.kind) == ((SERVICE,), ReasonKind.ALL_FAIL)
 
 
 def test_single_writer_expects_exactly_one_passing_trial():
     writer, replica = edited = changed("protocol TCP", "protocol TCP\nsingle_writer")
     results, down = {writer.check: Result(), replica.check: Result(Failure.STATUS)}, [(SERVICE, replica.server.endpoint)]
-    assert {each.impact for each in checks.trial_impact(edited, results, down)} == {HARMLESS}
+    assert {each.certainty for each in checks.trial_impact(edited, results, down)} == {HARMLESS}
     *_, last = checks.trial_impact(edited, dict.fromkeys(results, Result()), down)
-    assert last.reason.kind == ReasonKind.SEVERAL_PASS
+    assert last.why.kind == ReasonKind.SEVERAL_PASS
 
 
 def test_trials_exclude_scripts_and_are_limited():
     scripted = changed("HTTP_GET { url { path / } }", "MISC_CHECK { misc_path /bin/true }")
     assert checks.select_trials(scripted) == ()
-    assert {impact.reason.kind for impact in checks.trial_impact(scripted, {})} == {ReasonKind.SCRIPT_NOT_RUN}
+    assert {impact.why.kind for impact in checks.trial_impact(scripted, {})} == {ReasonKind.SCRIPT_NOT_RUN}
     servers = "".join(f"real_server 10.0.1.{number} 80 {{ TCP_CHECK {{ }} }}\n" for number in range(1, 200))
     assert len(checks.select_trials(changed("protocol TCP", f"protocol TCP\n{servers}"))) == 64
 

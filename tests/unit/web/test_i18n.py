@@ -13,7 +13,7 @@ from relevo.fsm.check import Failure
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, SHORTER_SENTENCES, Reason
 from relevo.observe import explain
-from relevo.observe.event_history import EVENT_LABELS, EventState
+from relevo.observe.event_history import EventState
 from relevo.observe.limit_usage import RESOURCE_LABELS
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.reload import plan_text
@@ -29,7 +29,7 @@ with (LOCALE / "es" / "LC_MESSAGES" / "relevo.po").open("rb") as source:
     SPANISH = {message.id: message.string for message in read_po(source, abort_invalid=True) if message.id}
 TERMS = {"tls", "not http", "status", "digest", "regex", "number in a file", "bfd session", "agent says"}
 """Check failures that are named after a setting, and are therefore not translated."""
-EVENT_STATES = {label for state in EventState if not (label := EVENT_LABELS.get(state, state.value)).isupper()}
+EVENT_STATES = {state.value for state in EventState if not state.isupper()}
 """The event states that are translated. States in capitals are not."""
 TRANSLATING_CALLS = {
     explain.Sentence.__name__: (0,),

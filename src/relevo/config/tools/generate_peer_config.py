@@ -131,8 +131,10 @@ class _PeerEditor:
             self._exchange(statement, 0, within, "an address of this node")
         elif block_role is Role.ROUTES and "src" in words[:-1]:
             self._exchange(statement, words.index("src") + 1, "src", "an address of this node")
-        elif role in (Role.OWN_ADDRESS, Role.PEER_ADDRESS) and statement.args:
-            self._exchange(statement, 1, keyword, role.value)
+        elif role is Role.OWN_ADDRESS and statement.args:
+            self._exchange(statement, 1, keyword, "an address of this node")
+        elif role is Role.PEER_ADDRESS and statement.args:
+            self._exchange(statement, 1, keyword, "the peer's address, unless it is a router")
         elif keyword == "lvs_sync_daemon":
             for number in range(2, len(words)):
                 if words[number - 1] == "peer":

@@ -196,7 +196,7 @@ def peers_of(reply: str) -> dict[str, bool]:
 
 
 class _Advertised(msgspec.Struct):
-    to: dict[str, Any] = msgspec.field(default_factory=dict)
+    to: dict[str, Any] = msgspec.field(default_factory=dict, name="advertisedTo")
 
 
 class _RibEntry(msgspec.Struct):

@@ -40,7 +40,7 @@ def test_blocks_with_identical_entries_are_listed_together():
 
 
 def test_keyword_without_effect_shows_the_reason():
-    assert "support   accepted, no effect here: " in run("vrrp_netlink_cmd_rcv_bufs").output
+    assert "support   no effect: " in run("vrrp_netlink_cmd_rcv_bufs").output
 
 
 def test_unknown_keyword_gets_a_suggestion():

@@ -229,7 +229,7 @@ def test_plan_expects_each_server_to_pass_one_of_its_blocks(check, states, faile
     cluster.states = states
     changed = changed_checks(before, after, other_tls_files=False)
     results = {each.check: cluster.result(each.check) for each in changed}
-    kinds = [consequence.reason.kind for consequence in trial_impact(changed, results)]
+    kinds = [consequence.why.kind for consequence in trial_impact(changed, results)]
     assert (kinds.count(ReasonKind.CHECK_FAILS), kinds.count(ReasonKind.TRIAL_OTHER_ROLE), len(kinds)) == (
         2 * failed,
         3 - failed,

@@ -46,7 +46,7 @@ def test_sources_above_their_limits_are_named() -> None:
         "TCP 192.0.2.1:80 LIMITS 198.51.100.7",
         "SYN flood protection: rejecting sources that exceed the limits of TCP 192.0.2.1:80",
     ]
-    assert rendered(monitor.update(table(False), 1.0)) == ["TCP 192.0.2.1:80 LIMITS NOBODY"]
+    assert rendered(monitor.update(table(False), 1.0)) == ["TCP 192.0.2.1:80 LIMITS ENDED"]
     assert rendered(monitor.update(table(False), 61.0)) == [
         "SYN flood protection: no longer rejecting sources for TCP 192.0.2.1:80"
     ]

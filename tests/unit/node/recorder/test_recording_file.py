@@ -50,7 +50,7 @@ CASES: dict[str, tuple[Callable[[bytes], bytes], str, str]] = {
     ),
     "edited": (lambda content: content.replace(b'"at":5.0', b'"at":6.0'), "the file was modified", "unedited original file"),
     "missing line": (lambda c: c.replace(SEGMENT + b"\n", b""), "the file was modified", "unedited original file"),
-    "other format": (lambda c: c.replace(b'"format":1', b'"format":2'), "unsupported recording format", "1.0"),
+    "other format": (lambda c: c.replace(b'"format":2', b'"format":3'), "unsupported recording format", "1.0"),
     "unknown input type": (
         lambda _: with_end_record(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"Popen"}'),
         "cannot decode segment 1 of process 'vrrp'",

@@ -432,7 +432,17 @@ def test_server_is_standby_only_if_its_failure_can_mean_another_role():
         node.results({B: failure})
         if snapshot_of(node).servers[1].standby:
             standby.add(failure.name)
-    assert standby == {"ROLE", "QUERY", "STATUS", "REGEX", "REPLY", "SCRIPT", "FILE", "DIGEST", "AGENT"}
+    assert standby == {
+        "WRONG_ROLE",
+        "QUERY_FAILED",
+        "STATUS",
+        "REGEX",
+        "WRONG_REPLY",
+        "SCRIPT_FAILED",
+        "NUMBER_IN_A_FILE",
+        "DIGEST",
+        "AGENT_SAYS",
+    }
     snapshot = snapshot_of(node)
     assert [(each.writer, each.display_state) for each in snapshot.servers] == [(True, "UP"), (False, "DOWN"), (False, "STANDBY")]
     assert (snapshot.failing_servers, snapshot.servers_standby, bool(snapshot.no_writer)) == ([snapshot.servers[1]], 1, False)
