@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.model import Configuration
+from relevo.model import Configuration, Endpoint
 from relevo.model.config_json import masked
 from relevo.model.secret import MASK, SECRETS
 
@@ -112,8 +112,8 @@ def _name(value: Any) -> str:
 
 def _format_value(value: Any) -> str:
     """Format a value as words, each preceded by a space."""
-    if isinstance(value, dict):
-        return ""  # the path is sufficient
+    if isinstance(value, dict):  # of any other block, the path is sufficient
+        return f" {Endpoint(**value)}" if tuple(value) == Endpoint.__struct_fields__ else ""
     if isinstance(value, list):
         return "".join(_format_value(part) for part in value)
     if isinstance(value, bool):

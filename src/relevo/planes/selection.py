@@ -90,9 +90,9 @@ def _preferred(configuration: Configuration, load_errors: LoadErrors) -> Choice:
             continue  # a limitation of all data planes has the same message for each
         loss = _obstacle(default.name, name, configuration, load_errors)
         if not loss:
-            return Choice(name, f"auto: {default.name} does not support the configured {needed.name}", instead_of=default.name)
+            return Choice(name, f"auto: {default.name} does not support the configured {needed.keyword}", instead_of=default.name)
         if loss not in default.reason:
-            reasons.append(f"{name} supports the configured {needed.name}, but {loss}")
+            reasons.append(f"{name} supports the configured {needed.keyword}, but {loss}")
     return Choice(default.name, "; ".join(reasons))
 
 
@@ -167,7 +167,7 @@ def _ipvs_unsuitable_reason(configuration: Configuration) -> str:
 
 def _missing_feature(name: str, configuration: Configuration) -> str:
     missing = unsupported_features(configuration, registry.capabilities(name))
-    return next((f"it does not support the configured {each.name}" for each in missing if not each.as_in_keepalived), "")
+    return next((f"it does not support the configured {each.keyword}" for each in missing if not each.as_in_keepalived), "")
 
 
 def _obstacle(default: str, other: str, configuration: Configuration, load_errors: LoadErrors) -> str:

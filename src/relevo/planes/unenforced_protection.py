@@ -13,7 +13,7 @@ def unenforced_keywords(plane: str, configuration: Configuration) -> dict[str, s
     reasons: dict[str, str] = {}
     for feature in unsupported_features(configuration, registry.capabilities(plane)):
         if feature.is_protection:
-            reasons.setdefault(feature.name, f"{feature.message}; set data_plane ebpf and restart, or remove the keyword")
+            reasons.setdefault(feature.keyword, f"{feature.message}; set data_plane ebpf and restart, or remove the keyword")
     return reasons
 
 

@@ -36,11 +36,6 @@ class UnsupportedFeature(msgspec.Struct, frozen=True):
     as_in_keepalived: bool = False
     """Whether keepalived with IPVS has a limitation here too. It is then no reason to select another data plane."""
 
-    @property
-    def name(self) -> str:
-        """The current spelling of the keyword."""
-        return "syn_challenge" if self.keyword == "syn_challenge" else self.keyword
-
 
 def unsupported_features(configuration: Configuration, capabilities: Capabilities) -> list[UnsupportedFeature]:
     """Return the features of ``configuration`` that a data plane does not support, without duplicates."""

@@ -152,11 +152,14 @@ def page(*urls, timing=TIMING, **changes):
 @pytest.mark.parametrize(
     ("new", "expected"),
     [
-        (page(Url(path="/health")), "urls path / → /health"),
-        (page(Url(path="/", status_codes=((200, 200), (300, 399)))), "urls status_codes none → 200 300-399"),
-        (page(Url(path="/"), Url(path="/db", regex="ok")), "urls / → / /db ok"),
+        (page(Url(path="/health")), "- urls /, + urls /health"),
+        (
+            page(Url(path="/", status_codes=((200, 200), (300, 399)))),
+            "+ urls / status_codes 200-200, + urls / status_codes 300-399",
+        ),
+        (page(Url(path="/"), Url(path="/db", regex="ok")), "+ urls /db"),
         (page(Url(path="/"), timing=msgspec.structs.replace(TIMING, retry=4)), "timing retry 1 → 4"),
-        (page(Url(path="/"), bind=Endpoint("10.0.0.9")), "bind none → 10.0.0.9:0"),
+        (page(Url(path="/"), bind=Endpoint("10.0.0.9")), "+ bind 10.0.0.9:0"),
     ],
 )
 def test_nested_check_settings_are_described(new, expected):

@@ -2,7 +2,7 @@
 
 ::
 
-    lb1  Relevo 0.2.0, up 1 min 40 s, data plane ebpf
+    lb1  Relevo 0.5.0, up 1 min 40 s, data plane ebpf
     WARNING TCP 192.0.2.80:80 is degraded: …
     VI_1  MASTER  for 1 min 0 s (last transition: started)
     connections/s: 3.0 new, 0.0 refused | in: 1.2k bytes/s, 15 packets/s; out: …

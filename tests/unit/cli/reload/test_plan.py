@@ -24,7 +24,7 @@ def run(monkeypatch, module, answer, *words):
         return answer
 
     monkeypatch.setattr(module, "request_daemon", ask)
-    return CliRunner().invoke(getattr(module, module.__name__.rpartition(".")[2]), words)
+    return CliRunner().invoke(plan.plan if module is plan else reload.reload, words)
 
 
 def plan_with(*certainties, **more):
