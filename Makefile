@@ -56,7 +56,7 @@ bench: $(ALL) bpf ## run the benchmarks against keepalived and HAProxy
 	@$(BIN)/python bench/run.py $(BENCH)
 
 soak: $(ALL) bpf ## inject random faults for a long time: make soak SOAK="--seeds 1-4 --minutes 30"
-	@$(BIN)/python -m tests.soak $(SOAK)
+	@$(BIN)/python -m tests.deployments.soak $(SOAK)
 
 mutate: $(ALL) $(VENV)/.python-mutate bpf ## list injected faults that no test detects: make mutate MUTATE="--since main -n 150"
 	@$(BIN)/python -m tests.mutation $(MUTATE)

@@ -41,7 +41,7 @@ TYPES_S: Final = 9.0
 """Deadline for mypy, in seconds after startup."""
 MAX_FILES: Final = 20
 """Maximum number of test files to collect, since collection also takes time."""
-DIRECTORIES: Final = ("unit", "sim", "conformance", "ebpf", "compat", "netns")
+DIRECTORIES: Final = ("unit", "sim", "conformance", "ebpf", "interop/command_lines", "netns")
 """The directories whose tests are CPU-bound and do not wait in real time."""
 READ_BY: Final = {
     "docs/": "tests/unit/docs/",

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Final
 
 from relevo.config.tools.generate_peer_config import generate_peer
-from tests.databases.servers import PASSWORD, USER
 from tests.deployments.clients import PORTS_ON_NODES, Activity, Client, SessionKind
 from tests.deployments.machine import Machine
 from tests.deployments.options import add_docker_bridge, authenticated_sync
@@ -19,6 +18,7 @@ from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, Smtp
 from tests.deployments.routers import add_router_pair
 from tests.deployments.servers import Container, Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
 from tests.deployments.site import Site
+from tests.interop.databases.servers import PASSWORD, USER
 from tests.processes import write_script
 from tests.unit.docs.code_blocks import database_services
 

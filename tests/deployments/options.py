@@ -8,7 +8,7 @@ from typing import Final
 
 from tests.deployments.clients import Client
 from tests.deployments.site import CLIENTS, Site
-from tests.firewalls import programs
+from tests.interop.firewalls import programs
 
 PORT_REUSE: Final = "clients that reuse ports"
 PORT_REUSE_S: Final = 5.6

@@ -11,11 +11,11 @@ from typing import Final
 
 from relevo.model.problem_kinds import Level
 from relevo.observe.health import health_of
-from tests.databases.servers import PASSWORD, PgBouncer, patroni_settings
 from tests.deployments import events
 from tests.deployments.deployments import BUSY, IDLE
 from tests.deployments.observer import Observer
 from tests.deployments.site import Site
+from tests.interop.databases.servers import PASSWORD, PgBouncer, patroni_settings
 from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
 from tests.unit.docs.code_blocks import database_services

@@ -10,7 +10,7 @@ from typing import Final
 
 import dns.message
 
-from tests.databases.servers import PASSWORD, USER
+from tests.interop.databases.servers import PASSWORD, USER
 
 TIMEOUT_S: Final = 5.0
 """Long enough for two retransmissions of a SYN."""

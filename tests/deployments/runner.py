@@ -23,7 +23,7 @@ from tests.deployments.options import OPTIONS, PORT_REUSE_S
 from tests.deployments.rules import Violation
 from tests.deployments.scenario import Scenario
 from tests.deployments.site import Node, Site
-from tests.firewalls import programs
+from tests.interop.firewalls import programs
 from tests.support.kernel import (
     CONTAINED,
     LIMIT_S,

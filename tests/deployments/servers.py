@@ -10,8 +10,8 @@ import threading
 from pathlib import Path
 from typing import Final
 
-from tests.databases import servers as databases
 from tests.deployments.machine import Machine
+from tests.interop.databases import servers as databases
 from tests.support.daemon import LIMIT_S
 from tests.support.network import Host, Network, kill_group
 from tests.support.waiting import wait_until

@@ -7,10 +7,10 @@ import os
 import pytest
 
 from tests.difference_usage import DifferenceUsage
-from tests.heartbeat_trade_offs.rules import TradeOff
 from tests.interop.failover_differential.switch import TUN
 from tests.interop.heartbeat_differential.run_seeds import Trial, run_trials
 from tests.scale import seeds
+from tests.support.heartbeat_trade_offs.rules import TradeOff
 
 pytestmark = [
     pytest.mark.slow,

@@ -1,4 +1,4 @@
-"""Run the shell cases in ``tests/cases``: public bug reports, reproduced with real daemons in network namespaces."""
+"""Run the shell cases in ``tests/netns/cases``: public bug reports, reproduced with real daemons in network namespaces."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import PATH
 
-CASES = sorted(path for path in (Path(__file__).parents[1] / "cases").glob("*.sh") if path.name != "lib.sh")
+CASES = sorted(path for path in (Path(__file__).parent / "cases").glob("*.sh") if path.name != "lib.sh")
 LONG_CASES = (
     "check-edited-while-down",
     "dual-stack",

@@ -1,4 +1,4 @@
-"""The guide "A VIP for a local service", with real daemons and services. ``tests/databases`` has its databases."""
+"""The guide "A VIP for a local service", with real daemons and services. ``tests/interop/databases`` has its databases."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from tests.conftest import program
-from tests.firewalls.programs import install_kubernetes
+from tests.interop.firewalls.programs import install_kubernetes
 from tests.netns.local_service_rig import LIMIT_S, VIP, Site, documented
 from tests.support.waiting import wait_until
 from tests.unit.docs.code_blocks import ROOT

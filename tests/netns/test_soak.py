@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from relevo.planes import ebpf
-from tests.soak import plan
+from tests.deployments.soak import plan
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -19,7 +19,7 @@ pytestmark.append(pytest.mark.skipif(not Path("/dev/net/tun").exists(), reason="
 
 
 def soak(*options: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "tests.soak", "--minutes", "10", *options]
+    command = [sys.executable, "-m", "tests.deployments.soak", "--minutes", "10", *options]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=500, check=False)
 
 

@@ -30,13 +30,17 @@ class Group:
 MANUAL: Final = ("docs", "README.md", "CHANGELOG.md", "SECURITY.md")
 """The documentation in the packages."""
 GROUPS: Final = (
-    Group("unit", ("tests",), processes=3),
+    Group("unit", ("tests", "tests/interop/command_lines"), processes=3),
     Group("simulation", ("tests/sim",), processes=2, parts=3),
     Group("writer", ("tests/sim/test_single_writer.py",), processes=2),
     Group("netns", ("tests/netns",), processes=4, parts=2),
     Group(
         "local-services",
-        ("tests/netns/test_local_services.py", "tests/netns/test_address_providers.py", "tests/databases/test_roles_of_nodes.py"),
+        (
+            "tests/netns/test_local_services.py",
+            "tests/netns/test_address_providers.py",
+            "tests/interop/databases/test_roles_of_nodes.py",
+        ),
         reads=("docs/guides", "examples"),
     ),
     Group("changes", ("tests/netns/test_verified_changes.py",)),
@@ -48,10 +52,10 @@ GROUPS: Final = (
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",)),
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
     Group("recommended", ("tests/interop/test_recommended_vs_keepalived.py",), reads=("docs/guides", "examples")),
-    Group("firewalls", ("tests/firewalls", "tests/uml/test_firewalls.py"), reads=("docs/guides",)),
+    Group("firewalls", ("tests/interop/firewalls", "tests/uml/test_firewalls.py"), reads=("docs/guides",)),
     Group("releases", ("tests/releases",), processes=3),
-    Group("outages", ("tests/outages", "tests/uml/test_outages.py")),
-    Group("blame", ("tests/outages/test_blame.py",)),
+    Group("outages", ("tests/deployments/outages", "tests/uml/test_outages.py")),
+    Group("blame", ("tests/deployments/outages/test_blame.py",)),
     Group("deployments", ("tests/deployments",), processes=2, parts=2, reads=("README.md", "docs/guides")),
     Group("deployment-faults", ("tests/deployments/test_faults.py",), processes=2, parts=3, reads=("README.md", "docs/guides")),
     Group("deployment-repairs", ("tests/deployments/test_repairs.py",), processes=2, parts=2, reads=("README.md", "docs/guides")),
@@ -65,8 +69,8 @@ GROUPS: Final = (
     ),
     Group("deployment-kernels", ("tests/deployments/test_kernels.py",), processes=2, reads=("README.md", "docs/guides")),
     Group("wheel", ("tests/test_package.py",), reads=MANUAL),
-    Group("packages", ("tests/packages",), reads=MANUAL),
-    Group("databases", ("tests/databases",)),
+    Group("packages", ("tests/platforms/packages",), reads=MANUAL),
+    Group("databases", ("tests/interop/databases",)),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
     Group("plane-changes", ("tests/uml/test_plane_changes.py",)),
     Group("host-effects", ("tests/uml/test_host_effects.py",), parts=3),
@@ -81,7 +85,7 @@ GROUPS: Final = (
     Group("sudo-changes", ("tests/platforms/test_changes_with_sudo.py",), reads=("docs/guides",)),
     Group("init", ("tests/platforms/test_init_and_join.py",), parts=2, reads=("README.md",)),
     Group("upgrade", ("tests/platforms/test_rolling_upgrade.py",), variants=("ipvs", "ebpf")),
-    Group("soak", ("tests/soak",), processes=3),
+    Group("soak", ("tests/deployments/soak",), processes=3),
 )
 
 

@@ -7,9 +7,9 @@ import pytest
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.heartbeat.fencing import Fencing
 from tests.difference_usage import DifferenceUsage
-from tests.heartbeat_trade_offs.rules import TradeOff
 from tests.scale import seeds, sized
 from tests.sim.heartbeat_differential.compare import compare, compare_results
+from tests.support.heartbeat_trade_offs.rules import TradeOff
 
 SEEDS = seeds(30, 3000)
 PARTS = sized(2, 30)

@@ -71,7 +71,7 @@ def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: C
 @pytest.mark.full
 @pytest.mark.uml(
     "env", "PLANE=ipvs", f"PY={sys.executable}", f"RELEVO={Path(sys.executable).with_name('relevo')}",
-    "bash", "tests/cases/passive-checks.sh",
+    "bash", "tests/netns/cases/passive-checks.sh",
 )  # fmt: skip
 def test_passive_checks_and_their_problems_work_on_ipvs(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.firewalls import programs
-from tests.firewalls.ipvs_site import VIPS
+from tests.interop.firewalls import programs
+from tests.interop.firewalls.ipvs_site import VIPS
 from tests.support.kernel import PYTEST, SOURCE_NAT_MODULES, debian_13_kernel, emulated_kernel, installed_kernel, run_with_ipvs
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe", "namespaces")]
@@ -34,7 +34,7 @@ def exemptions(name: str) -> list[str]:
 def compare(rulesets, kernel, directory: Path) -> dict[str, dict[str, str]]:
     file = directory / "rulesets.json"
     file.write_text(json.dumps(rulesets))
-    ran = run_with_ipvs([sys.executable, "-m", "tests.firewalls.ipvs_site", str(file)], kernel)
+    ran = run_with_ipvs([sys.executable, "-m", "tests.interop.firewalls.ipvs_site", str(file)], kernel)
     assert ran.status == 0, ran.output[-6000:]
     results = json.loads(re.search("RESULTS (.*)", ran.output)[1])
     wrong = [f"{name}: {service}: {text}" for name in results for service, text in results[name].items() if " but " in text]

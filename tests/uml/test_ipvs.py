@@ -17,7 +17,11 @@ FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf
 
 
 @pytest.mark.uml(
-    *PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_faq_scenarios.py")), *PLANE
+    *PYTEST,
+    *sized(
+        ("tests/interop/command_lines/test_ipvsadm.py",), ("tests/interop/command_lines", "tests/netns/test_faq_scenarios.py")
+    ),
+    *PLANE,
 )
 def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]

@@ -1,4 +1,4 @@
-"""Compare the health of a node on the ipvs data plane with its clients' results (``tests/outages``), in a user-mode kernel."""
+"""Compare the health of a node on the ipvs data plane with its clients' results, in a user-mode kernel."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ OUTAGE_SEEDS = "1 9 19 41 51 65"
 @pytest.mark.full
 @pytest.mark.slow
 @pytest.mark.usefixtures("modprobe")
-@pytest.mark.uml("sh", "-c", f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.outages --ipvs --at-once 1 {SEEDS}")
+@pytest.mark.uml(
+    "sh", "-c", f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.deployments.outages --ipvs --at-once 1 {SEEDS}"
+)
 def test_total_outages_on_ipvs_are_critical_and_named(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert "5 of them with the injected cause" in ran.output, ran.output[-6000:]
@@ -27,7 +29,9 @@ def test_total_outages_on_ipvs_are_critical_and_named(ran: CommandResult) -> Non
 @pytest.mark.slow
 @pytest.mark.usefixtures("modprobe")
 @pytest.mark.uml(
-    "sh", "-c", f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.outages --ipvs --outages --at-once 2 {OUTAGE_SEEDS}"
+    "sh",
+    "-c",
+    f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.deployments.outages --ipvs --outages --at-once 2 {OUTAGE_SEEDS}",
 )
 def test_outages_of_one_client_on_ipvs_are_blamed_on_the_right_party(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]

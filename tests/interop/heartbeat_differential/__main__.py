@@ -8,9 +8,9 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from tests.heartbeat_trade_offs.rules import TradeOff
 from tests.interop.config_differential.__main__ import seeds
 from tests.interop.heartbeat_differential.run_seeds import SOURCE, Trial, run_trials
+from tests.support.heartbeat_trade_offs.rules import TradeOff
 
 
 def main() -> int:

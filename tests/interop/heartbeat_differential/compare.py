@@ -1,6 +1,6 @@
 """Compares what the clients got with heartbeats and with plain VRRP, episode by episode.
 
-A result that is worse with heartbeats is a difference, unless one of the trade-offs in ``tests.heartbeat_trade_offs`` allows it.
+A result that is worse with heartbeats is a difference, unless ``tests.support.heartbeat_trade_offs`` allows it.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby, pairwise
 
-from tests.heartbeat_trade_offs.judge import judge
-from tests.heartbeat_trade_offs.rules import Cluster, TradeOff, message_s
-from tests.heartbeat_trade_offs.runs import Run
 from tests.interop.heartbeat_differential.real_pair import TICK_S, Record
 from tests.interop.heartbeat_differential.scenario import FENCE_S, NODES, PEER, SCRIPT_TIMEOUT_S, Scenario
+from tests.support.heartbeat_trade_offs.judge import judge
+from tests.support.heartbeat_trade_offs.rules import Cluster, TradeOff, message_s
+from tests.support.heartbeat_trade_offs.runs import Run
 
 TOLERANCE_S = 0.4
 """Tolerance for the time without service. Each further fault adds two ticks."""

@@ -24,10 +24,10 @@ from pathlib import Path
 from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
 from tests.conftest import program
-from tests.heartbeat_trade_offs.runs import Connectivity, State
 from tests.interop.heartbeat_differential.clients import Client, Experience, Service
 from tests.interop.heartbeat_differential.network import Network
 from tests.interop.heartbeat_differential.scenario import FENCE_S, NODES, NUMBER, PEER, Fault, Scenario
+from tests.support.heartbeat_trade_offs.runs import Connectivity, State
 from tests.support.processes import process_tree
 from tests.support.waiting import async_wait_until
 

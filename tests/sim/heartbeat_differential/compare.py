@@ -8,10 +8,10 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from relevo.sim.fault_events import Fault
-from tests.heartbeat_trade_offs.judge import judge
-from tests.heartbeat_trade_offs.rules import Cluster, TradeOff
 from tests.sim.heartbeat_differential.generate import FENCE_S, SCRIPT_TIMEOUT_S, Scenario, generate
 from tests.sim.heartbeat_differential.measure import ARP_TIMEOUT_S, SAMPLE_S, Result, measure, sample_s
+from tests.support.heartbeat_trade_offs.judge import judge
+from tests.support.heartbeat_trade_offs.rules import Cluster, TradeOff
 
 TOLERANCE_S = 2.1 * SAMPLE_S
 """Tolerance of an outage per fault: two samples."""

@@ -12,9 +12,9 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.reason import ReasonKind
 from relevo.node.vrrp.effects import Fence, InstanceChanged
 from relevo.sim.fault_events import Fault
-from tests.heartbeat_trade_offs.runs import Run, State, User
 from tests.sim.heartbeat_differential.generate import MoreFaults, Scenario
 from tests.sim.heartbeat_differential.network import Neighbour, Network
+from tests.support.heartbeat_trade_offs.runs import Run, State, User
 
 SAMPLE_S = 0.1
 """The longest time between two samples."""

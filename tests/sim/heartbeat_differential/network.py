@@ -15,8 +15,8 @@ from relevo.sim.cluster import Cluster, Interface, Node
 from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
 from relevo.sim.fault_injection import SimulatedCluster
 from relevo.sim.lan import Member
-from tests.heartbeat_trade_offs.runs import Connectivity
 from tests.sim.heartbeat_differential.generate import FENCE_S, SCRIPT_TIMEOUT_S, MoreFaults, Scenario
+from tests.support.heartbeat_trade_offs.runs import Connectivity
 
 GATEWAY, WRONG_GATEWAY = "10.0.0.254", "10.0.0.253"
 QUEUE_GROWTH = 0.3

@@ -1,4 +1,4 @@
-"""The check that decides whether a package upgrade restarts the service. ``tests/packages`` runs it in real upgrades."""
+"""The check that decides whether a package upgrade restarts the service. The package tests run it in real upgrades."""
 
 from __future__ import annotations
 

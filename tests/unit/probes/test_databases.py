@@ -1,4 +1,4 @@
-"""The requests and verdicts of the database checks, with scripted replies. ``tests/databases`` uses real servers."""
+"""The requests and verdicts of the database checks, with scripted replies. ``tests/interop/databases`` uses real servers."""
 
 import socket
 import ssl

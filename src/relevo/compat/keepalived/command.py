@@ -1,8 +1,8 @@
 """``relevo-keepalived``: Relevo with keepalived's name, options, exit statuses and PID files.
 
 Unit files, scripts, Ansible roles and Puppet modules that call ``keepalived`` work when this program is linked in its place. So
-all texts and exit statuses that they may depend on match keepalived's exactly. ``tests/compat`` runs both programs with the same
-options; ``docs/reference/keepalived-differences.md`` lists the intended differences.
+all texts and exit statuses that they may depend on match keepalived's exactly. ``tests/interop/command_lines`` runs both
+programs with the same options; ``docs/reference/keepalived-differences.md`` lists the intended differences.
 
 ``run`` handles informational options such as ``--version``, tests a configuration (``-t``), or prepares the start of the daemon.
 ``options`` parses the command line.

@@ -1,4 +1,4 @@
-"""``relevo-ipvsadm`` on a simulated kernel, against a recorded ipvsadm session that ``tests/compat`` verifies."""
+"""``relevo-ipvsadm`` on a simulated kernel, against a recorded ipvsadm session that ``tests/interop/command_lines`` verifies."""
 
 from __future__ import annotations
 

@@ -1,0 +1,36 @@
+"""python -m tests.deployments.outages SEEDS…: compare the verdict with the clients for these seeds, such as 0-99."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from tests.deployments.outages.run_seeds import run_trials, summary
+from tests.deployments.outages.scenario import COMBINATIONS, IPVS_COMBINATIONS, generate, generate_outage
+from tests.deployments.outages.site import RELEVO
+from tests.interop.config_differential.__main__ import seeds
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("seeds", type=seeds, nargs="+", metavar="SEEDS")
+    parser.add_argument("--ipvs", action="store_true", help="use the ipvs data plane instead of ebpf and proxy")
+    parser.add_argument("--outages", action="store_true", help="use only faults that stop all clients; odd seeds have one client")
+    parser.add_argument("--relevo", nargs=1, default=RELEVO, metavar="PATH", help="test this relevo command")
+    parser.add_argument("--at-once", type=int, default=6, help="number of scenarios to run in parallel (default: 6)")
+    parser.add_argument("--logs", action="store_true", help="print the timeline and the daemon's log of every scenario")
+    options = parser.parse_args()
+    combinations = IPVS_COMBINATIONS if options.ipvs else COMBINATIONS
+    scenario_of = generate_outage if options.outages else generate
+    scenarios = [scenario_of(seed, combinations) for group in options.seeds for seed in group]
+    trials = []
+    for trial in run_trials(scenarios, options.relevo, options.at_once):
+        trials.append(trial)
+        if trial.judgement.errors or False in (trial.judgement.names_cause, trial.judgement.names_party) or options.logs:
+            print(trial, trial.record.log * options.logs, sep="\n", flush=True)  # noqa: T201
+    print(summary(trials))  # noqa: T201
+    return 1 if any(trial.judgement.errors for trial in trials) else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
