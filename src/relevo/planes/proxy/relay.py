@@ -372,8 +372,12 @@ class Relay:
             self.owner.connect_failed(self, error.errno or 0)
 
     def disconnect(self) -> None:
-        """Abandon the connection attempt; another server may be tried next."""
+        """Abandon the connection attempt; another server may be tried next.
+
+        The handshake may have completed since the last event. That server gets a reset, as a FIN would look like the client's.
+        """
         self.owner.closing(self.server.fileno())
+        self.server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         self.server.close()
 
     def reject(self) -> None:

@@ -299,6 +299,19 @@ def test_removing_a_server_redispatches_only_clients_that_are_still_connecting(b
             assert counts(bench.service()) == [(1, 0)]
 
 
+def test_removed_server_gets_a_reset_if_it_has_accepted_before_the_engine_saw_the_handshake(bench: Bench) -> None:
+    with socket.create_server((SERVERS + "6", 0)) as listener:
+        removed = ServerEntry(endpoint=Endpoint(*listener.getsockname()))
+        key = bench.serve(removed)
+        with socket.create_connection((VIRTUAL, key.endpoint.port), 5.0):
+            bench.run(bench.states)
+            assert bench.states() == ["SYN_SENT"]
+            with listener.accept()[0] as accepted:
+                assert bench.engine.apply([DeleteServer(key, removed.endpoint)]) == []
+                with pytest.raises(ConnectionResetError):
+                    bench.read(accepted, 1)
+
+
 @pytest.mark.usefixtures("lone_host")
 def test_icmp_network_unreachable_is_a_failure_of_the_server(bench: Bench) -> None:
     rule = "tcp dport 7 reject with icmp type net-unreachable"
