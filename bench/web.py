@@ -133,10 +133,9 @@ def _open_and_scrape() -> None:
     libc.die_with_parent()
     resource.setrlimit(resource.RLIMIT_NOFILE, (8192, 8192))
     streams = []
-    for number in range(STREAMS):
+    for _ in range(STREAMS):
         stream = socket.create_connection(ADDRESS)
-        path = "/live?of=%2F" if number == 0 else "/api/v1/events/stream"
-        stream.sendall(f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
+        stream.sendall(b"GET /api/v1/events/stream HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
         streams.append(stream)
     while True:
         get("/metrics")

@@ -64,12 +64,9 @@ install_libraries() { # ARCHITECTURE
 
 # Build the wheel, unpack it in $work/wheel, and set the versions. Without --wheel, also build the source distribution.
 build_wheel() { # OPTION…
-    local plane
     run_with_progress "building the wheel" "$python" -m build --no-isolation --outdir "$work/dist" "$@"
     "$python" -m zipfile --extract "$work"/dist/*.whl "$work/wheel"
-    for plane in ebpf proxy; do
-        [ -d "$work/wheel/relevo/planes/$plane/objects" ] || fail "cannot compile the $plane data plane; 'make bpf' shows the error"
-    done
+    [ -d "$work/wheel/relevo/planes/ebpf/objects" ] || fail "cannot compile the ebpf data plane; 'make bpf' shows the error"
     version=$(basename "$work"/dist/*.whl | cut -d- -f2)
     package_version=$(sed 's/\.dev/~dev/; s/rc/~rc/' <<<"$version") # dpkg and rpm sort a version with ~ before the release
 }

@@ -47,16 +47,6 @@ SELECT = """
 const cell = [...document.querySelectorAll("tbody a")].find((each) => each.textContent === arguments[0]);
 getSelection().selectAllChildren(cell);
 """
-PREVIOUS = """
-window.isFormer = true;
-document.body.append(Object.assign(document.createElement("section"), {id: "latest"}));
-new EventSource("/live?of=/").onmessage = ({data}) => {
-  for (const [name, html] of Object.entries(JSON.parse(data))) {
-    const part = document.getElementById(name);
-    if (part) part.innerHTML = html;
-  }
-};
-"""
 SERVER = "/server?service=TCP+192.168.6.240%3A80&name=192.168.6.4%3A80"
 COLOUR = 'return getComputedStyle(document.querySelector("h1 .badge")).color'
 EDGES = """
@@ -165,13 +155,6 @@ def test_many_open_windows_all_load(session: Any) -> None:
         session.set_page_load_timeout(10)
         session.get(WEB_URL)
         wait_until(lambda: "MASTER" in text(session), 5, "the page has loaded")
-
-
-def test_page_from_a_previous_release_reloads_itself(session: Any) -> None:
-    """The old page subscribes to HTML fragments and inserts them into the document."""
-    session.get(WEB_URL)
-    session.execute_script(PREVIOUS)
-    wait_until(lambda: session.execute_script("return window.isFormer") is None, 10, "the page has reloaded")
 
 
 def test_search_finds_a_server_and_links_to_its_page(session: Any) -> None:

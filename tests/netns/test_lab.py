@@ -124,7 +124,7 @@ def alive(pids: set[int]) -> set[int]:
 )
 def test_lab_leaves_no_processes_or_files_after_a_signal(stage_name: str, number: signal.Signals) -> None:
     tmp_path = Path(tempfile.mkdtemp(prefix="r-"))  # short: paths of Unix sockets are limited
-    process = lab("up", "--stage", stage_name, *FILES, env={**os.environ, "TMPDIR": str(tmp_path)})
+    process = lab("up", "--backend", stage_name, *FILES, env={**os.environ, "TMPDIR": str(tmp_path)})
     assert process.stdout is not None
     for line in process.stdout:
         if line.startswith("relevo status"):
@@ -222,7 +222,7 @@ def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) 
         (tmp_path / "url").write_text(f"http://127.0.0.1:{chat.getsockname()[1]}/")
         (tmp_path / "url").chmod(0o600)
         (tmp_path / "conf").write_text(ONE_MAIL_SERVER.replace("DIRECTORY", str(tmp_path)))
-        process = lab("drill", "-j", "--speed-up", "20", "--stage", "loopback", str(tmp_path / "conf"))
+        process = lab("drill", "-j", "--speed-up", "20", "--backend", "loopback", str(tmp_path / "conf"))
         out, errors = process.communicate(timeout=240)
         assert not select.select([chat], [], [], 0)[0], "the webhook was called"
     assert process.returncode == 0, errors
@@ -238,7 +238,7 @@ def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
     text = text.replace("TCP_CHECK {", "HTTP_GET {\n url {\n path /\n status_code 404\n }\n", 1)
     file = tmp_path / "broken.conf"
     file.write_text(text)
-    process = lab("drill", "-j", "--speed-up", "20", "--stage", "loopback", str(file))
+    process = lab("drill", "-j", "--speed-up", "20", "--backend", "loopback", str(file))
     out, _ = process.communicate(timeout=240)
     assert process.returncode == 1
     assert any(not o["passed"] for o in json.loads(out))
@@ -246,7 +246,7 @@ def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
 
 @on_backends("namespaces")
 def test_lab_dashboards_are_reachable_from_the_host_and_show_traffic(stage_name: str) -> None:
-    process = lab("up", "--web", "--stage", stage_name, *FILES)
+    process = lab("up", "--web", "--backend", stage_name, *FILES)
     assert process.stdout is not None
     try:
         found = (re.match(r"dashboard of (\S+): (http://127\.0\.0\.1:\d+/)", line) for line in process.stdout)
