@@ -15,7 +15,7 @@ from relevo.daemon.config.compile_file import compile_file
 from relevo.lab.backends import choose_backend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, plan_topology
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 
 TIMEOUT_S = 60
 RELEVO = str(Path(sys.executable).with_name("relevo"))

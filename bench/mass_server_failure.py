@@ -32,7 +32,7 @@ from relevo.host import libc
 from relevo.lab import servers
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, index_of, netlink
 from relevo.lab.topology import Service
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from relevo.planes.ebpf.layout import ServiceValue
 from relevo.planes.ebpf.shared_arrays import MmapArray
 from relevo.planes.ebpf.syscall import Map

@@ -19,7 +19,7 @@ from relevo.model.extensions import Declaration, Extension
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
 from relevo.observe.drop_reasons import DESCRIPTIONS
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from relevo.web.api import openapi
 from relevo.web.api.openapi import descriptions
 from relevo.web.prometheus_metrics import exposition

@@ -27,7 +27,7 @@ from relevo.errors import ControlError
 from relevo.lab.namespaces import mount_private_bpffs
 from relevo.model import Endpoint
 from relevo.model.service_table import Flow, SyncRole, SyncState, TraceDecision
-from relevo.observe.snapshot import BalancerSnapshot
+from relevo.model.snapshot import BalancerSnapshot
 from relevo.planes.ebpf.loader.pins import remove_pins
 from relevo.planes.registry import pin_directory
 

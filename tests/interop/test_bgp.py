@@ -20,7 +20,7 @@ from relevo.config import compile_text
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Service, Topology
-from relevo.observe.snapshot import BgpRouteSnapshot
+from relevo.model.snapshot import BgpRouteSnapshot
 from tests.interop.routing_daemons import RoutingDaemon, program
 from tests.netns.conftest import wait_for_log
 from tests.support.waiting import wait_until

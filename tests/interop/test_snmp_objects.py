@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.host.sockets import agentx_socket
-from relevo.observe.snapshot import CheckSnapshot, TrafficRates
+from relevo.model.snapshot import CheckSnapshot, TrafficRates
 from relevo.snmp.subagent import Subagent
 from tests.interop.net_snmp import CHECK, KEEPALIVED_MIB, VRRP, SnmpHost
 from tests.unit.snmp.sample_node import SampleNode

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 import relevo
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from relevo.planes import ipvs
 from tests.support.clients import counting_results
 from tests.support.daemon import RELEVO, Daemon, write_key

@@ -19,7 +19,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from relevo.web.api.routes import BASE, STREAM
 from tests.conftest import program
 from tests.netns.conftest import StartExample, state_of

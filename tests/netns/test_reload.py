@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from relevo.lab.cluster import Cluster
-from relevo.observe.snapshot import ServiceSnapshot
+from relevo.model.snapshot import ServiceSnapshot
 from tests.netns.conftest import addresses_of, on_backends, state_of, wait_for_log
 from tests.support.waiting import wait_until
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from relevo.lab.cluster import Cluster
-from relevo.observe.snapshot import Snapshot, VrrpSnapshot
+from relevo.model.snapshot import Snapshot, VrrpSnapshot
 from tests.netns.conftest import on_backends
 from tests.support.waiting import wait_until
 

@@ -16,10 +16,10 @@ from relevo.migrations.names_of_0_4 import VALUES
 from relevo.migrations.rename import with_current_names
 from relevo.model.reason import SENTENCES, Reason
 from relevo.model.single_writer import WriterClaim, WriterVersion
+from relevo.model.snapshot import Snapshot
 from relevo.node.recorder import recording_file
 from relevo.node.recorder.replay import replay
 from relevo.observe.event_history import Event, EventKind, EventState
-from relevo.observe.snapshot import Snapshot
 
 HERE = Path(__file__).parent
 RECORDINGS = sorted(HERE.glob("recording-*.txt"))

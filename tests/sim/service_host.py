@@ -28,9 +28,9 @@ from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, StartProbe
 from relevo.node.balancer.inputs import BalancerState, ProbeFinished, UseConfiguration
 from relevo.node.balancer.table.reconciler import ObservedTable
-from relevo.node.plan.balancer import BalancerBefore, balancer_steps
 from relevo.node.recorder.record_balancer import BalancerRecorder
 from relevo.node.recorder.ring_buffer import SIZE
+from relevo.reload.steps.balancer import BalancerBefore, balancer_steps, dry_run_balancer
 
 PROBE_S: Final = 0.02
 """Duration of a probe."""
@@ -60,7 +60,7 @@ class ServiceHost:
 
     def plan(self, configuration: Configuration) -> list[Step]:
         """Return the steps that a reload would take."""
-        return list(self.balancer.dry_run(configuration, list(self.table.values()), self.now, shared=True))
+        return list(dry_run_balancer(self.balancer, configuration, list(self.table.values()), self.now, shared=True))
 
     def configure(self, configuration: Configuration) -> list[Step]:
         """Start with a configuration, or reload one; return the steps taken."""

@@ -14,7 +14,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.lab.namespaces import mount_private_bpffs
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from tests.support.network import Host, kill_group
 from tests.support.waiting import wait_until
 

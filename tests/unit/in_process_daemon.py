@@ -28,7 +28,7 @@ from relevo.daemon import supervisor  # noqa: F401 - imported once, and not in e
 from relevo.errors import NoResponse
 from relevo.host import libc
 from relevo.host.processes.fork import fork
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from tests.support.waiting import wait_for_value
 
 VIRTUAL, FIRST, SECOND = "127.0.41.100", "127.0.41.11", "127.0.41.12"

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from relevo.cli import status
 from relevo.cli.status import status as command
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from relevo.web.api.routes import BASE
 from tests.unit.observe.snapshots import DOWN, node, server, service
 from tests.unit.web.fake_client import ALL, FakeClient, FakeDaemon

@@ -35,6 +35,7 @@ from relevo.alerts.service_faults import ServiceFaults
 from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged, ServerChanged, StandbyChanged, WriterChanged
 from relevo.model import Configuration, Mail, RealServer, VirtualServer, VrrpInstance, VrrpNotify
 from relevo.model.reason import Reason, ReasonKind, text_reason
+from relevo.model.service_names import display_name, logged_subject
 from relevo.model.services import QuorumBlock
 from relevo.model.subject import Owners, Subject, SubjectKind
 from relevo.model.vrrp_state import VrrpState
@@ -51,7 +52,6 @@ from relevo.node.vrrp.effects import (
 from relevo.node.vrrp.inputs import Observation
 from relevo.observe.describe_decision import describe_decision
 from relevo.observe.event_history import EventKind, EventState
-from relevo.observe.service_names import display_name, logged_subject
 
 
 class Outbox(Protocol):

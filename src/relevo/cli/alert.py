@@ -18,7 +18,7 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
-from relevo.observe.snapshot import MailSnapshot, Snapshot
+from relevo.model.snapshot import MailSnapshot, Snapshot
 
 POLL_S: Final = 0.2
 

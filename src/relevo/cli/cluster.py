@@ -22,9 +22,9 @@ from relevo.api.client import request_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of, state_text
 from relevo.errors import ControlError
+from relevo.model.snapshot import DirectorPeerSnapshot
 from relevo.non_utf8 import escape_unprintable
 from relevo.observe.explain import format_duration
-from relevo.observe.snapshot import DirectorPeerSnapshot
 
 EXIT_DIFFERENT = 1
 """Exit status if the nodes differ, or if one is unreachable or could not take over."""

@@ -16,8 +16,8 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import RelevoError
 from relevo.host.files.run_dir import directory_of_daemon
+from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe.resolve_names import resolve_services
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 TIMEOUT_S: Final = 2.0
 """Timeout in seconds for the daemon's reply during Tab completion."""

@@ -14,10 +14,10 @@ from relevo.cli.endpoint_args import EndpointArg, EndpointType, server_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Endpoint, Protocol
+from relevo.model.service_names import labelled
 from relevo.model.service_table import Connection, ConnectionFilter
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.resolve_names import SubjectNames
-from relevo.observe.service_names import labelled
 
 _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 

@@ -1,4 +1,4 @@
-"""Parses connection endpoints on the command line, in every notation that Relevo prints (``observe.service_names``)."""
+"""Parses connection endpoints on the command line, in every notation that Relevo prints (``model.service_names``)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from relevo.api.client import request_daemon, send_request
 from relevo.errors import RelevoError, UnknownName
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model import Protocol
+from relevo.model.service_names import normalise, served_ports, server_and_service
 from relevo.model.service_table import ConnectionFilter
+from relevo.model.snapshot import Snapshot
 from relevo.observe.resolve_names import ServerIndex, resolve_services
-from relevo.observe.service_names import normalise, served_ports, server_and_service
-from relevo.observe.snapshot import Snapshot
 
 NAMES_TIMEOUT_S: Final = 5.0
 """Timeout in seconds for a snapshot that is needed only for the names in it."""

@@ -18,9 +18,9 @@ from relevo.cli.output import echo
 from relevo.cli.status_summary import all_is_well
 from relevo.errors import RelevoError
 from relevo.model.problem_kinds import Level
+from relevo.model.snapshot import Snapshot
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.problem_grouping import truncate_fairly
-from relevo.observe.snapshot import Snapshot
 
 STATUS: Final = {Level.OK: 0, Level.WARNING: 1, Level.CRITICAL: 2}
 UNKNOWN: Final = 3

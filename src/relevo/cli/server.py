@@ -17,10 +17,10 @@ from relevo.cli.output import echo
 from relevo.errors import ControlError
 from relevo.model import ServerMode
 from relevo.model.server_activity import ServerActivity
+from relevo.model.service_names import labelled, logged_subject
 from relevo.observe.remaining_capacity import has_peers, remaining
 from relevo.observe.resolve_names import SubjectNames
 from relevo.observe.server_activity import ActivityReader
-from relevo.observe.service_names import labelled, logged_subject
 from relevo.reload.plan_text import pluralise
 
 POLL_S: Final = 0.5

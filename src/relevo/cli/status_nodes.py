@@ -17,9 +17,9 @@ import click
 
 from relevo.cli.output import state_text
 from relevo.model.service_table import SyncRole, SyncState
+from relevo.model.snapshot import Snapshot
 from relevo.non_utf8 import escape_unprintable
 from relevo.observe.cluster_nodes import Node, Role, cluster_nodes
-from relevo.observe.snapshot import Snapshot
 
 WIDTH: Final = 80
 MAX_NAME: Final = 20

@@ -36,11 +36,11 @@ from relevo.daemon.connection_log.records import Record, decode
 from relevo.errors import ControlError, NoResponse
 from relevo.model import Endpoint, Protocol
 from relevo.model.scheduling import ALGORITHMS
+from relevo.model.service_names import labelled, server_label, titled
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
+from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe import explain
 from relevo.observe.resolve_names import SubjectNames
-from relevo.observe.service_names import labelled, server_label, titled
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 POLL_S: Final = 1.0
 """Polling interval of ``--watch``."""

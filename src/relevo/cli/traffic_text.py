@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from relevo.model.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.observe.limit_usage import RESOURCE_LABELS
-from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 
 
 def format_size(count: float) -> str:

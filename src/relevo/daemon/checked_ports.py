@@ -1,7 +1,7 @@
 """Evaluates whether clients could reach the ports that a ``vrrp_script`` checks. No packet is sent.
 
 A node's own checks pass its firewall, and a backup cannot run them at the VIP. The checked port may be closed on purpose, because
-clients use another one, so a result matters only if it differs from that of a peer (``observe.backup_readiness``).
+clients use another one, so a result matters only if it differs from that of a peer (``node.cluster.backup_readiness``).
 """
 
 from __future__ import annotations

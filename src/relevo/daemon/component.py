@@ -37,8 +37,8 @@ from relevo.host.background_tasks import start_background_task
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import PlaneAtStop
+from relevo.model.snapshot import Snapshot
 from relevo.node.problem_registry import ProblemRegistry
-from relevo.observe.snapshot import Snapshot
 from relevo.planes.registry import Choice
 from relevo.severity import Severity
 

@@ -30,18 +30,18 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind, Level
 from relevo.model.readiness import AttachmentChanged, CheckedPortsChanged, HostReadiness
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_names import display_name
+from relevo.model.snapshot import Snapshot
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.alert_debounce import AlertDebouncer
+from relevo.node.cluster.backup_readiness import equals_its_peers, readiness_of
 from relevo.node.cluster.hello_exchange import HealthSummary
 from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.inputs import Observation, Standby
-from relevo.observe.backup_readiness import equals_its_peers, readiness_of
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.health import derived_problems, health_of, noticed_key
 from relevo.observe.problem_grouping import group_by_cause, truncate_fairly
-from relevo.observe.service_names import display_name
-from relevo.observe.snapshot import Snapshot
 
 FAST_POLL_S: Final = 3.0
 CHANGE_POLL_S: Final = 0.5

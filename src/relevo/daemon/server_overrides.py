@@ -31,10 +31,10 @@ from relevo.host.files.state_file import StateName
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
 from relevo.model.cluster_commands import AgedOverride, CommandStamp
 from relevo.model.problem_kinds import Kind
+from relevo.model.service_names import normalise, server_and_service, split_port
+from relevo.model.snapshot import ServiceSnapshot
 from relevo.non_utf8 import escape_line
 from relevo.observe.resolve_names import ServerIndex, declared_services, resolve_services
-from relevo.observe.service_names import normalise, server_and_service, split_port
-from relevo.observe.snapshot import ServiceSnapshot
 from relevo.severity import Severity
 from relevo.wire.damaged_json import intact_objects
 

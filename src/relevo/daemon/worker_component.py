@@ -39,8 +39,8 @@ from relevo.host.processes.fork import describe_exit
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.process import PlaneAtStop, process_label
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import WorkerSnapshot
 from relevo.observe.event_history import EventKind, EventState
-from relevo.observe.snapshot import WorkerSnapshot
 from relevo.severity import Severity
 from relevo.wire.ipc_framing import decoder
 

@@ -37,8 +37,8 @@ from relevo.lab.dashboards import web_block
 from relevo.lab.namespaces import netlink
 from relevo.lab.processes import Processes, log_to
 from relevo.lab.topology import Host, Service, Topology
+from relevo.model.snapshot import Snapshot
 from relevo.non_utf8 import encode_lossless
-from relevo.observe.snapshot import Snapshot
 from relevo.planes import registry
 from relevo.planes.ebpf.loader.pins import remove_pins
 

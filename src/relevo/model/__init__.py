@@ -1,6 +1,6 @@
-"""The configuration as frozen values.
+"""The configuration as frozen values, and the values that all layers exchange, such as the service table and the snapshot.
 
-The model contains no files, source positions or runtime state. A name's suffix gives its unit (``_s``: seconds).
+The configuration contains no files, source positions or runtime state. A name's suffix gives its unit (``_s``: seconds).
 
 A reload compares values and applies only the differences. Equivalent settings therefore have equal values, however they were
 written: addresses, for example, are stored in canonical text form.

@@ -47,7 +47,7 @@ class ReasonKind(enum.StrEnum):
     FAILOVER_UNDONE = "failover_undone", "took the VIPs back, because the provider did not move them"
     MASTER_TIMED_OUT = "master_timed_out", "master {} timed out after {}: {}"
     MASTER_STEPPED_DOWN = "master_stepped_down", "master {} stepped down: {}"
-    """The last value of MASTER_TIMED_OUT and MASTER_STEPPED_DOWN is the best known cause (``observe.failover_cause``)."""
+    """The last value of MASTER_TIMED_OUT and MASTER_STEPPED_DOWN is the best known cause (``node.vrrp.failover_cause``)."""
     MASTER_LOWER = "master_lower", "preempted {} (lower priority {})"
     MASTER_HIGHER = "master_higher", "preempted by {} (priority {})"
     RELEASED_TO = "released_to", "released the VIPs to {}: {}"

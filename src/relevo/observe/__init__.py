@@ -1,1 +1,1 @@
-"""The read model: status output, JSON, metrics and dumps are all rendered from a ``Snapshot``."""
+"""Builds the ``Snapshot`` of a node, and derives what the views show from it. Nothing here decides what the node does."""

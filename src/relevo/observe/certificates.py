@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 from relevo.model.tls import Certificate
-from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 
 NOTICE_S: Final = 14 * 86400.0
 NOTICE_FRACTION: Final = 0.25

@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from relevo.model.service_names import title
+from relevo.model.snapshot import Snapshot, TrafficRates
 from relevo.observe.cluster_nodes import Role, cluster_nodes
 from relevo.observe.rate_history import MAX_SAMPLES, MAX_SERVICES
-from relevo.observe.service_names import title
-from relevo.observe.snapshot import Snapshot, TrafficRates
 
 RECENT_S: Final = 3600
 """The period for which every sample is kept."""

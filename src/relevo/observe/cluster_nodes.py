@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import LocalService, LocalServiceState
 from relevo.model.reason import Reason
+from relevo.model.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
-from relevo.observe.local_service import local_service
-from relevo.observe.snapshot import DirectorPeerSnapshot, Snapshot
+from relevo.node.cluster.local_service import local_service
 from relevo.wire.cluster.hello import MAX_NAME, truncate
 
 

@@ -8,9 +8,9 @@ from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from relevo.fsm.heartbeat import PeerLiveness
+from relevo.model.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
 from relevo.node.cluster.hello_exchange import HelloSender
 from relevo.node.cluster.peer_table import PeerTable
-from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
 from relevo.wire.cluster.hello import Hello
 
 

@@ -17,8 +17,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.reason import Reason
+from relevo.model.service_names import logged_subject
 from relevo.model.subject import Owners, Subject, SubjectKind
-from relevo.observe.service_names import logged_subject
 
 MAX_SERVER_EVENTS: Final = 10_000
 """Maximum number of real server events. They have their own limit, so that a mass failure cannot evict other events."""

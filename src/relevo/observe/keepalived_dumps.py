@@ -13,10 +13,10 @@ from typing import Final
 from relevo.model import Configuration, Script, TrackerKind, VirtualAddress, VrrpInstance, VrrpScript
 from relevo.model.bfd import BfdSession
 from relevo.model.services import VirtualServer
+from relevo.model.snapshot import BfdSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.vrrp import PeerLimits
 from relevo.model.vrrp_state import VrrpState
 from relevo.observe.network_entries import Entry, entry_name
-from relevo.observe.snapshot import BfdSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "LEAVING": 2, "HANDING_OVER": 2}
 """keepalived's number for each VRRP state. An instance that is stepping down still holds its VIPs."""

@@ -8,9 +8,9 @@ from typing import Any, Final
 import msgspec
 
 from relevo.model import AuthenticationType, Configuration, TrackerKind, VrrpInstance
+from relevo.model.snapshot import InstanceSnapshot, Snapshot, VrrpSnapshot
 from relevo.model.trackers import MAX_QUORUM, ParameterMatch, TrackProcess
 from relevo.observe.keepalived_dumps import STATES, Counters, address_line, command_line, has_all_addresses, paired_instances
-from relevo.observe.snapshot import InstanceSnapshot, Snapshot, VrrpSnapshot
 
 AUTHENTICATION_TYPES: Final = {AuthenticationType.PASS: 1, AuthenticationType.AH: 2}
 """The numbers of RFC 2338 §5.3.6."""

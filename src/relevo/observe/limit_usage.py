@@ -7,7 +7,7 @@ from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import ServerState, ServiceState
-from relevo.observe.snapshot import Usage
+from relevo.model.snapshot import Usage
 
 RESOURCE_LABELS: Final = {
     "connections": "Connection table",

@@ -13,9 +13,9 @@ from typing import Any, Final
 from msgspec.structs import asdict, replace
 
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
+from relevo.model.service_names import NamedPort, served_ports, server_and_service, title
 from relevo.model.service_table import Traffic
-from relevo.observe.service_names import NamedPort, served_ports, server_and_service, title
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 _NO_TRAFFIC: Final[dict[str, Any]] = asdict(Traffic()) | {"rates": None, "usage": None}
 _NO_SERVER_COUNTERS: Final[dict[str, Any]] = (

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from relevo.observe.service_names import title
-from relevo.observe.snapshot import Snapshot
+from relevo.model.service_names import title
+from relevo.model.snapshot import Snapshot
 
 INTERVAL_S: Final = 10.0
 """Seconds between samples, unless sampling is too expensive."""

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from relevo.model import Endpoint, ServerOverride
+from relevo.model.service_names import labelled
+from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe.health import first_names
-from relevo.observe.service_names import labelled
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 
 class RemainingCapacity(NamedTuple):

@@ -19,10 +19,9 @@ from typing import NamedTuple
 import msgspec
 
 from relevo.model import Configuration, Endpoint
-from relevo.model.subject import Subject, SubjectKind, owners
-from relevo.observe import service_names as names
-from relevo.observe.service_names import Matcher, NamedPort, is_same, is_substring, matcher
-from relevo.observe.snapshot import (
+from relevo.model import service_names as names
+from relevo.model.service_names import Matcher, NamedPort, is_same, is_substring, matcher
+from relevo.model.snapshot import (
     BfdSnapshot,
     BgpRouteSnapshot,
     DirectorPeerSnapshot,
@@ -33,6 +32,7 @@ from relevo.observe.snapshot import (
     Snapshot,
     UnreachableDirectorSnapshot,
 )
+from relevo.model.subject import Subject, SubjectKind, owners
 
 Comparison = Callable[[str, str], bool]
 

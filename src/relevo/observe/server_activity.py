@@ -13,11 +13,11 @@ from typing import Final
 from relevo.model import Forwarding, ServerOverride
 from relevo.model.plane_name import PlaneName
 from relevo.model.server_activity import ServerActivity
+from relevo.model.service_names import served_ports, server_label, service_label
 from relevo.model.service_table import ConnectionFilter
+from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
 from relevo.observe.remaining_capacity import overridden_servers
-from relevo.observe.service_names import served_ports, server_label, service_label
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 AWAITS_SERVER_FIN: Final = "CLOSE_WAIT"
 """The client has closed its side, and the server has not. The state occurs only if the replies pass through the node."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relevo.model.problem_kinds import Level
+from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe.health import PLANE_KINDS, STATE_KINDS, derived_problems, noticed_key
 from relevo.observe.resolve_names import Resolved, owned, subjects_of
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 
 def with_critical_problems(snapshot: Snapshot) -> Snapshot:

@@ -14,12 +14,12 @@ from msgspec.structs import replace
 
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind
+from relevo.model.service_names import Matcher, at_named_port, display_name, is_same, is_substring, matcher, server_and_service
+from relevo.model.snapshot import BgpSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import PLANE_KINDS, derived_problems, problem_label
 from relevo.observe.resolve_names import Resolved, SubjectNames, resolve, service_subjects, subjects_of
-from relevo.observe.service_names import Matcher, at_named_port, display_name, is_same, is_substring, matcher, server_and_service
-from relevo.observe.snapshot import BgpSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
 SERVER_KINDS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVICE_ON_BACKUP_SERVERS, Kind.SERVERS_DOWN)
 

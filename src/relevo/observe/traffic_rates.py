@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import Traffic
-from relevo.observe.snapshot import TrafficRates
+from relevo.model.snapshot import TrafficRates
 
 if TYPE_CHECKING:  # ``relevo status`` imports this module, and must start quickly
     from relevo.node.balancer.clients.history import ClientHistory, Interval, ServiceHistory

@@ -17,6 +17,15 @@ from relevo.fsm.fault_kinds import FaultKind
 from relevo.fsm.tracker_weights import tracker_effect
 from relevo.model import TrackerKind, VrrpInstance
 from relevo.model.reason import Reason
+from relevo.model.snapshot import (
+    BfdSnapshot,
+    DroppedSnapshot,
+    GroupSnapshot,
+    InstanceSnapshot,
+    MissingPeerSnapshot,
+    TrackerSnapshot,
+    VrrpSnapshot,
+)
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.heartbeat.outlook import outlook
@@ -26,15 +35,6 @@ from relevo.node.vrrp.reconcile_routes import entries_of, missing_entries
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.tracker_values import SourceKey
 from relevo.observe.network_entries import Entry, entry_name
-from relevo.observe.snapshot import (
-    BfdSnapshot,
-    DroppedSnapshot,
-    GroupSnapshot,
-    InstanceSnapshot,
-    MissingPeerSnapshot,
-    TrackerSnapshot,
-    VrrpSnapshot,
-)
 
 _WITHOUT_VIPS: Final = (VrrpState.INIT, VrrpState.BACKUP, VrrpState.FAULT)
 

@@ -1,4 +1,4 @@
-"""The decisions about a change of the configuration, without I/O: its impact on clients, and whether it is verified.
+"""The decisions about a change of the configuration, without I/O: its steps, its impact on clients, and whether it is verified.
 
-``node.plan`` lists the steps of a change, ``daemon.reload`` executes it, and ``cli.reload`` has the commands.
+``daemon.reload`` executes a change, and ``cli.reload`` has the commands.
 """

@@ -18,10 +18,10 @@ from relevo.model import Configuration, Tracked, TrackerKind
 from relevo.model.checks import DatabaseCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES
+from relevo.model.snapshot import ServiceSnapshot, Snapshot, TrafficRates
 from relevo.model.tracker_kinds import DECLARED_BY
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.tracker_values import SourceKey
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot, TrafficRates
 from relevo.reload.impact.checks import ChangedCheck, changed_checks
 from relevo.reload.impact.failures import ServersOutOfService, WorkingServices, is_working, servers_by_name
 from relevo.reload.reload_phases import Symbol

@@ -28,7 +28,6 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.active_problem import Problem
 from relevo.model.reload import Step
-from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.problem_registry import ProblemRegistry
 from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.ring_buffer import SIZE
@@ -39,6 +38,7 @@ from relevo.node.vrrp.inputs import Input, NetworkState, Observation
 from relevo.node.vrrp.reconcile_virtual_links import links_to_observe
 from relevo.node.vrrp.resume_state import FIRST_START, ResumeState
 from relevo.node.vrrp.tracker_values import SourceKey
+from relevo.reload.steps.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.sim.heartbeats import HeartbeatChannel
 from relevo.sim.host_network import HostNetwork
 from relevo.sim.lan import Simulation

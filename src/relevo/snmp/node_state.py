@@ -16,8 +16,8 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from relevo.errors import NoResponse
 from relevo.model import Configuration
 from relevo.model.link import Link
+from relevo.model.snapshot import BalancerSnapshot, VrrpSnapshot
 from relevo.model.snmp import Snmp
-from relevo.observe.snapshot import BalancerSnapshot, VrrpSnapshot
 
 MIN_AGE_FACTOR: Final = 4
 """A snapshot is used for at least this multiple of the time that it took to obtain, so that a long walk makes progress."""

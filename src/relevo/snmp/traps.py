@@ -9,12 +9,12 @@ import msgspec
 
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Configuration, Protocol, VirtualServer
+from relevo.model.snapshot import InstanceSnapshot
 from relevo.model.snmp import ServerSettings
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from relevo.observe.keepalived_dumps import STATES
-from relevo.observe.snapshot import InstanceSnapshot
 from relevo.snmp.mibs import keepalived_global, keepalived_vrrp, rfc_vrrp
 from relevo.snmp.mibs.keepalived_checker import CHECK, PROTOCOLS, SERVERS, SERVICES, ServerRow, ServiceRow
 from relevo.snmp.mibs.keepalived_vrrp import GROUPS, INSTANCES, VRRP, InstanceRow

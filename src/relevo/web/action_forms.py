@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 from relevo.api import schema
 from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import ServerMode
+from relevo.model.service_names import server_label, service_label
 from relevo.model.service_table import SyncState
-from relevo.observe.backup_readiness import failover_objection
+from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.node.cluster.backup_readiness import failover_objection
 from relevo.observe.explain import Sentence
 from relevo.observe.remaining_capacity import has_peers, local_overrides
 from relevo.observe.resolve_names import ServerIndex, resolve_services
-from relevo.observe.service_names import server_label, service_label
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 PROMPTS: Final = {
     "drain": "Drain {server}, so that it receives no new connections?",

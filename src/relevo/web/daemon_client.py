@@ -20,10 +20,10 @@ import msgspec
 from relevo.api import schema
 from relevo.api.schema import RESPONSE_TYPES, Request, _Request
 from relevo.errors import ControlError
+from relevo.model.service_names import title
+from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe.event_history import Event, EventState
 from relevo.observe.range_ports import RangePorts, with_range_ports
-from relevo.observe.service_names import title
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 A = TypeVar("A")
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe.cluster_nodes import Node, Role
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 from relevo.web.formatting import Tone, tone_of
 
 MAX_BOXES: Final = 10

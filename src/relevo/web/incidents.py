@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import Snapshot
+from relevo.node.vrrp.failover_cause import TAKEOVERS, master_of
 from relevo.observe.cluster_nodes import Node
 from relevo.observe.event_history import Event, EventKind, EventState
-from relevo.observe.failover_cause import TAKEOVERS, master_of
-from relevo.observe.snapshot import Snapshot
 
 SIMULTANEOUS_S: Final = 2.0
 """Instances that move in the same direction within this time are one failover."""

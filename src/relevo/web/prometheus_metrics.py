@@ -18,14 +18,14 @@ from typing import Final, Generic, TypeVar
 from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.server_states import ServiceStatus
 from relevo.model.service_table import SyncRole
+from relevo.model.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
 from relevo.observe.certificates import server_certificates
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.keepalived_dumps import NAMES, STATES, dropped, short_address
 from relevo.observe.range_ports import RangePorts
-from relevo.observe.server_states import ServiceStatus
-from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
 # -- metrics -----------------------------------------------------------------------------------------------------------
 

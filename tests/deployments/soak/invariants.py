@@ -8,9 +8,9 @@ from typing import Final
 from relevo.errors import ControlError
 from relevo.model.problem_kinds import Kind
 from relevo.model.service_table import SyncRole
+from relevo.model.snapshot import Snapshot
 from relevo.observe.event_history import Event
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import Snapshot
 from tests.deployments.soak.plan import Round
 from tests.deployments.soak.rig import HELD, PRIORITIES, ROUTERS, SERVERS, SYNCED, Process, SoakCluster
 

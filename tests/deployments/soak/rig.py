@@ -22,8 +22,8 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import index_of, netlink
 from relevo.lab.topology import CLIENTS, Host, Topology, plan_topology
 from relevo.model import Endpoint
+from relevo.model.snapshot import Snapshot
 from relevo.observe.event_history import Event, EventKind
-from relevo.observe.snapshot import Snapshot
 from relevo.planes import registry
 from relevo.planes.ebpf.loader.pins import remove_pins
 from tests.deployments.soak.lossy_link import LossyNamespaces

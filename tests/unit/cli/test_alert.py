@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from relevo.api.schema import AlertQueued
 from relevo.cli import alert
-from relevo.observe.snapshot import MailSnapshot
+from relevo.model.snapshot import MailSnapshot
 from tests.unit.observe.snapshots import SHOWN
 
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
 from relevo.cli import cluster
-from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
+from relevo.model.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
 from tests.unit.observe.snapshots import NOW, node
 
 OWN = DirectorPeerSnapshot(name="lb1", services="3f9a0c11", table="77ab01de", routes=2, heard_at=NOW)

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.cli.nagios_plugin import report
-from relevo.observe.snapshot import Snapshot, WorkerSnapshot
+from relevo.model.snapshot import Snapshot, WorkerSnapshot
 from tests.unit.observe.snapshots import DOWN, NOW, REFUSED, STUCK, node, server, service
 
 

@@ -18,9 +18,9 @@ from relevo.host.processes import calling_user
 from relevo.model import ServerMode, ServerOverride
 from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import ConnectionFilter
+from relevo.model.snapshot import BgpSnapshot, ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
 from relevo.observe.remaining_capacity import RemainingCapacity
 from relevo.observe.server_activity import ActivityReader
-from relevo.observe.snapshot import BgpSnapshot, ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
 from tests.unit.observe.snapshots import DOWN, REFUSED, ROUTE, service
 from tests.unit.observe.snapshots import node as in_a_pair
 from tests.unit.observe.snapshots import server as real

@@ -17,7 +17,7 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import FloodProtectionState, Handshakes
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
     ConnectionLogSnapshot,

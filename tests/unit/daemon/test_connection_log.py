@@ -12,7 +12,7 @@ import pytest
 
 from relevo.model.connection_log import RECORD
 from relevo.model.problem_kinds import Kind
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from tests.support.waiting import wait_for_value, wait_until
 from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, connection, following, relevo, servers, service
 

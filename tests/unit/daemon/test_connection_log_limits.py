@@ -15,7 +15,7 @@ from relevo.fsm.reporting import raise_or_clear
 from relevo.model import GlobalDefs
 from relevo.model.connection_log import RECORD, ConnectionLog, LogBatch
 from relevo.model.problem_kinds import Kind
-from relevo.observe.snapshot import ConnectionLogSnapshot
+from relevo.model.snapshot import ConnectionLogSnapshot
 from relevo.planes.registry import Choice
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.node.balancer.scenario import configuration_of, service

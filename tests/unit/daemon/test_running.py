@@ -19,7 +19,7 @@ from aiosmtpd.controller import Controller
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.model import ServerMode
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from tests.conftest import free_ports
 from tests.forked import errno_of
 from tests.processes import write_script

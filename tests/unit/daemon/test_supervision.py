@@ -20,8 +20,8 @@ from relevo.daemon import trackers, worker_component
 from relevo.daemon.balancer.worker import BalancerWorker
 from relevo.host import libc
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.snapshot import Snapshot
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
 from tests.support.waiting import wait_until
 from tests.unit.in_process_daemon import FIRST, TIMEOUT_S, RunningDaemon, instance, service

@@ -1,6 +1,6 @@
 """Builds snapshots of a node that exchanges hellos with a peer."""
 
-from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
+from relevo.model.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
 from tests.unit.observe.snapshots import NOW
 
 PEER = "192.0.2.2"

@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BfdSnapshot,
     BgpRouteSnapshot,
     BgpSnapshot,

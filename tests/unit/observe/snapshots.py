@@ -10,8 +10,7 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.service_table import FloodProtectionState, LimitedSource, SyncPeer, SyncRole, SyncState
-from relevo.model.tls import Certificate
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BalancerSnapshot,
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -30,6 +29,7 @@ from relevo.observe.snapshot import (
     VrrpSnapshot,
     WorkerSnapshot,
 )
+from relevo.model.tls import Certificate
 
 NOW = 1_800_000_000.0
 LIMITED_SOURCE = LimitedSource(source="198.51.100.7", refused=9)

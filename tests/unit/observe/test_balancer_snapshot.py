@@ -9,11 +9,11 @@ from relevo.fsm.server_health import SLOW_START_STEPS
 from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOverride, ServiceKey
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import FloodProtectionState, Handshakes, Traffic
+from relevo.model.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from tests.sim.service_host import PROBE_S
 from tests.unit.node.balancer.scenario import NAME, Scenario, at, configuration_of, server, service, service_snapshots
 from tests.unit.observe.distinct_values import DistinctValues

@@ -11,12 +11,12 @@ from relevo.fsm.check import Result
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import ReasonKind
+from relevo.model.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 from relevo.model.tls import Certificate
 from relevo.node.balancer.inputs import ProbeFinished
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.certificates import replacement_reason
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 from tests.unit.node.balancer.scenario import Scenario
 from tests.unit.node.balancer.scenario import server as declared_server
 from tests.unit.node.balancer.scenario import service as declared_service

@@ -5,9 +5,9 @@ import sys
 import pytest
 from msgspec.structs import replace
 
+from relevo.model.snapshot import CheckSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
 from relevo.observe import chart_history
 from relevo.observe.chart_history import ChartHistory, Metric, SeriesKey
-from relevo.observe.snapshot import CheckSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
 from tests.unit.observe.hello_snapshots import PEER, SILENT, hellos
 from tests.unit.observe.snapshots import instance, node, router, server, service
 from tests.unit.web.fake_client import snapshot

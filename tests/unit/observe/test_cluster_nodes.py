@@ -5,8 +5,7 @@ import pytest
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import SyncState
-from relevo.observe.cluster_nodes import cluster_nodes
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
     TrafficRates,
@@ -14,6 +13,7 @@ from relevo.observe.snapshot import (
     VrrpSnapshot,
     WorkerSnapshot,
 )
+from relevo.observe.cluster_nodes import cluster_nodes
 from relevo.wire.cluster.hello import MAX_NAME, truncate
 from tests.unit.observe.hello_snapshots import PEER, SILENT, hellos
 from tests.unit.observe.snapshots import BEHIND, MISSING, NOW, instance, node, router, server, service

@@ -5,8 +5,7 @@ from msgspec.structs import replace
 
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import FloodProtectionState, Handshakes
-from relevo.observe.explain import explain, format_duration, format_milliseconds
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BfdSnapshot,
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -15,6 +14,7 @@ from relevo.observe.snapshot import (
     UnreachableDirectorSnapshot,
     VrrpSnapshot,
 )
+from relevo.observe.explain import explain, format_duration, format_milliseconds
 from tests.unit.observe.snapshots import DOWN, LIMITED_SOURCE, NOW, PEER, REFUSED, TLS, node, router, server, service
 
 

@@ -13,8 +13,7 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import FloodProtectionState, SyncRole, SyncState
-from relevo.observe.health import health_of
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BgpSnapshot,
     DroppedSnapshot,
     MailSnapshot,
@@ -22,6 +21,7 @@ from relevo.observe.snapshot import (
     TrackerSnapshot,
     VrrpSnapshot,
 )
+from relevo.observe.health import health_of
 from relevo.observe.snapshot_filter import select
 from tests.unit.observe.snapshots import (
     AWAITED,

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.model import Configuration
+from relevo.model.snapshot import BfdSnapshot, GroupSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
 from relevo.observe import keepalived_dumps
 from relevo.observe.keepalived_dumps import Statistics, state_dumps
 from relevo.observe.keepalived_json import json_dump
-from relevo.observe.snapshot import BfdSnapshot, GroupSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
 from tests.unit.observe.snapshots import DOWN, instance, node, router, server, service
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
+from relevo.model.snapshot import Usage
 from relevo.observe.limit_usage import UsageMeter
-from relevo.observe.snapshot import Usage
 from relevo.planes.ebpf.fullnat_sources import busiest_server
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))

@@ -14,7 +14,7 @@ from relevo.daemon.snmp.component import SnmpComponent
 from relevo.daemon.snmp.ipc_messages import Reply, Request, Resource
 from relevo.errors import NoResponse
 from relevo.model import Configuration, GlobalDefs
-from relevo.observe.snapshot import VrrpSnapshot, WorkerSnapshot
+from relevo.model.snapshot import VrrpSnapshot, WorkerSnapshot
 from relevo.web.prometheus_metrics import exposition
 from tests.unit.daemon import fake_daemon
 from tests.unit.observe.snapshots import NOW, node, server, service

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.errors import UnknownName
 from relevo.model import ServerMode
+from relevo.model.service_names import served_ports, title
 from relevo.observe.explain import explain
 from relevo.observe.range_ports import with_range_ports
-from relevo.observe.service_names import served_ports, title
 from relevo.observe.snapshot_filter import select
 from relevo.web.prometheus_metrics import exposition
 from tests.unit.config.compile_shortcuts import compiled, group, single

@@ -13,12 +13,7 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import HostReadiness, Readiness
 from relevo.model.service_table import FloodProtectionState
-from relevo.model.subject import Subject, SubjectKind
-from relevo.node.problem_registry import ProblemRegistry
-from relevo.observe.event_history import EventKind, History
-from relevo.observe.health import health_of
-from relevo.observe.resolve_names import owned
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BgpSnapshot,
     DroppedSnapshot,
     MissingPeerSnapshot,
@@ -26,6 +21,11 @@ from relevo.observe.snapshot import (
     SourceSnapshot,
     UnreachableDirectorSnapshot,
 )
+from relevo.model.subject import Subject, SubjectKind
+from relevo.node.problem_registry import ProblemRegistry
+from relevo.observe.event_history import EventKind, History
+from relevo.observe.health import health_of
+from relevo.observe.resolve_names import owned
 from relevo.observe.snapshot_filter import event_filter, select
 from tests.list_warning_sites import SOURCE
 from tests.unit.observe.related_objects import LB2, ROUTE, SCRIPT, cluster

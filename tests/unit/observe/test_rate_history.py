@@ -1,7 +1,7 @@
 """Tests of the one-hour counter history."""
 
+from relevo.model.snapshot import WorkerSnapshot
 from relevo.observe.rate_history import ALL, Rates, Sample
-from relevo.observe.snapshot import WorkerSnapshot
 from tests.unit.observe.snapshots import NOW, node, service
 
 

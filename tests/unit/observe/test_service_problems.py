@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.service_names import title
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.health import health_of, noticed_key
-from relevo.observe.service_names import title
 from relevo.observe.service_problems import with_critical_problems
 from relevo.observe.snapshot_filter import select
 from tests.unit.observe.snapshots import HEALTHY, NOW, PROBLEMS, node, server, service

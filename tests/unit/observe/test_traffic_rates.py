@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.snapshot import TrafficRates
 from relevo.node.balancer.clients.monitor import ClientMonitor
 from relevo.node.balancer.inputs import CountersRead
 from relevo.node.balancer.service_pools import Services
-from relevo.observe.snapshot import TrafficRates
 from relevo.observe.traffic_rates import current_rates
 
 PROXY = CountersRead((), terminates=True)

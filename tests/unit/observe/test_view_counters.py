@@ -10,11 +10,7 @@ from msgspec.structs import replace
 from relevo.cli.status_summary import summary_lines
 from relevo.cli.top.screen import Screen
 from relevo.model.service_table import Handshakes
-from relevo.observe.chart_history import ChartHistory, Metric, SeriesKey
-from relevo.observe.explain import format_duration
-from relevo.observe.keepalived_dumps import Statistics
-from relevo.observe.rate_history import Rates, Sample
-from relevo.observe.snapshot import (
+from relevo.model.snapshot import (
     BfdSnapshot,
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -25,6 +21,10 @@ from relevo.observe.snapshot import (
     Usage,
     VrrpSnapshot,
 )
+from relevo.observe.chart_history import ChartHistory, Metric, SeriesKey
+from relevo.observe.explain import format_duration
+from relevo.observe.keepalived_dumps import Statistics
+from relevo.observe.rate_history import Rates, Sample
 from relevo.web.formatting import UNKNOWN, bandwidth
 from relevo.web.prometheus_metrics import exposition
 from relevo.wire.vrrp import AdvertDropReason

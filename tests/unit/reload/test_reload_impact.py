@@ -12,8 +12,8 @@ from relevo.model import Configuration, VrrpInstance, peer_compatibility
 from relevo.model.configuration import Directors
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Impact, Step, StepAction
+from relevo.model.snapshot import TrackerSnapshot
 from relevo.model.vrrp import Authentication
-from relevo.observe.snapshot import TrackerSnapshot
 from relevo.reload import impact as reload_impact
 from relevo.reload.impact import checks
 from relevo.reload.impact.change import ReloadContext

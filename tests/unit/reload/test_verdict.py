@@ -7,7 +7,7 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import HostReadiness
 from relevo.model.reason import SENTENCES
-from relevo.observe.snapshot import SourceSnapshot, TrackerSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
+from relevo.model.snapshot import SourceSnapshot, TrackerSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
 from relevo.reload.reload_phases import Symbol
 from relevo.reload.verdict import PhaseResult, ReloadWatch, is_settling
 from tests.unit.observe.snapshots import AWAITED, DOWN, REFUSED, node, router, server, service

@@ -10,7 +10,7 @@ from relevo.config import compile_text
 from relevo.errors import NoResponse
 from relevo.model import Configuration
 from relevo.model.link import Link
-from relevo.observe.snapshot import BalancerSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
+from relevo.model.snapshot import BalancerSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
 from relevo.snmp.mibs import SUBTREES
 from relevo.snmp.node_state import CachedSnapshot, NodeState, Sample
 from tests.unit.observe import snapshots

@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.model.reason import Reason, ReasonKind
-from relevo.observe.snapshot import VrrpSnapshot
+from relevo.model.snapshot import VrrpSnapshot
 from tests.unit.observe.snapshots import instance, node, server, service
 from tests.unit.snmp.sample_node import FILE, SampleNode
 

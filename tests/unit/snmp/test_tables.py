@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from relevo.config import compile_text
 from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.model.reason import Reason, ReasonKind
-from relevo.observe.snapshot import BalancerSnapshot, TrafficRates
+from relevo.model.snapshot import BalancerSnapshot, TrafficRates
 from relevo.snmp import node_state
 from relevo.snmp.mibs import SUBTREES, enabled_subtrees
 from relevo.snmp.mibs.keepalived_checker import SERVERS, SERVICES

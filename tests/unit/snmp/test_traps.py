@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import BalancerSnapshot, DroppedSnapshot
 from relevo.node.vrrp.effects import InstanceChanged
-from relevo.observe.snapshot import BalancerSnapshot, DroppedSnapshot
 from relevo.snmp.mibs.keepalived_checker import SERVICES
 from relevo.snmp.mibs.rfc_vrrp import RFC2787, RFC6527
 from relevo.snmp.traps import AdvertsSampled, Event, TrapBuilder

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.model.service_table import Trace, TraceDecision
+from relevo.model.snapshot import BalancerSnapshot, Snapshot
 from relevo.observe.event_history import Event, EventKind
-from relevo.observe.snapshot import BalancerSnapshot, Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.app import Application
 from tests.unit.observe.snapshots import DOWN, NOW, REFUSED, node, router, server, service

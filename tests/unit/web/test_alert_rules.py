@@ -12,8 +12,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from relevo.model.problem_kinds import Kind
+from relevo.model.snapshot import Snapshot
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import Snapshot
 from relevo.web.prometheus_metrics import exposition, labels
 from tests.conftest import program
 from tests.unit.observe.snapshots import HEALTHY as HEALTHY_NODES

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 import pytest
 
-from relevo.observe.server_states import ServerStatus, ServiceStatus
+from relevo.model.server_states import ServerStatus, ServiceStatus
 from relevo.web.api import arguments
 from relevo.web.daemon_client import CachedSnapshot
 from tests.unit.observe.snapshots import PASSED, REASON, REFUSED, node, server, service

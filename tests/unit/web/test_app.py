@@ -11,9 +11,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from relevo.api import schema
 from relevo.errors import ControlError, DaemonInternalError, NoResponse, UnknownName
 from relevo.model import ServerMode
+from relevo.model.snapshot import Snapshot
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import NodeHealth
-from relevo.observe.snapshot import Snapshot
 from relevo.web.api.arguments import EventFilterArguments
 from relevo.web.api.events import EventEndpoints
 from relevo.web.api.routes import BASE

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.model import ServerMode
-from relevo.observe.snapshot import DirectorPeerSnapshot, Snapshot
+from relevo.model.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.app import Application
 from relevo.web.daemon_client import SnapshotCache

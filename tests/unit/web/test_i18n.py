@@ -12,10 +12,10 @@ from relevo import web
 from relevo.fsm.check import Failure
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, SHORTER_SENTENCES, Reason
+from relevo.model.snapshot import BalancerSnapshot
 from relevo.observe import explain
 from relevo.observe.event_history import EventState
 from relevo.observe.limit_usage import RESOURCE_LABELS
-from relevo.observe.snapshot import BalancerSnapshot
 from relevo.reload import plan_text
 from relevo.web.action_forms import BUTTONS, PROMPTS
 from relevo.web.i18n import LOCALE, preferred_language, translate, translate_message

@@ -10,10 +10,10 @@ from relevo.api import schema
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import CheckSnapshot, DirectorPeerSnapshot, TrafficRates, Usage
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.chart_history import ChartSamples, Series
 from relevo.observe.event_history import Event, EventKind
-from relevo.observe.snapshot import CheckSnapshot, DirectorPeerSnapshot, TrafficRates, Usage
 from relevo.web.formatting import UNKNOWN
 from relevo.web.pages import PAGES
 from relevo.web.rows import service_rows, with_links

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from relevo.model.service_table import SyncRole, SyncState
+from relevo.model.snapshot import CheckSnapshot, Snapshot, TrackerSnapshot, Usage, VrrpSnapshot
 from relevo.model.tls import Certificate
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import CheckSnapshot, Snapshot, TrackerSnapshot, Usage, VrrpSnapshot
 from relevo.web.prometheus_metrics import exposition
 from tests.unit.observe.snapshots import BEHIND, EXPIRED, NOW, REFUSED, instance, node, router, server, service
 

@@ -26,8 +26,8 @@ from relevo.errors import HostError
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.secret_files import MAX_PASSWORD
 from relevo.host.files.text_file import InvalidText, without_bom
+from relevo.model.snapshot import Snapshot
 from relevo.model.subnet_interface import HostAddress
-from relevo.observe.snapshot import Snapshot
 from relevo.planes.registry import unavailable_reason
 
 SETTLE_S: Final = 15.0

@@ -13,9 +13,9 @@ from relevo.model.path_check import PathResult, PathStatus
 from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import LocalServiceState
 from relevo.model.reason import ReasonKind
+from relevo.model.snapshot import Snapshot
 from relevo.observe.cluster_nodes import Node, Role, cluster_nodes
 from relevo.observe.health import health_of, worst_check
-from relevo.observe.snapshot import Snapshot
 
 _COVERED_PROBLEMS: Final = frozenset(
     (Kind.PEER_UNREACHABLE, Kind.TRACKER_FAILS, Kind.NO_NODE_WITH_ROLE, Kind.SERVERS_DOWN, Kind.SERVICE_DOWN)

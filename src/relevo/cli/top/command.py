@@ -25,7 +25,7 @@ from relevo.cli.top.cells import Piece, Style
 from relevo.cli.top.screen import Screen
 from relevo.errors import ControlError, HostError
 from relevo.host.files.run_dir import directory_of_daemon
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 
 KEYS: Final = {
     curses.KEY_UP: "up",

@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from relevo.cli.top.cells import Line, Style, fit, style_of
 from relevo.cli.traffic_text import format_share, format_size
+from relevo.model.service_names import title
+from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe import explain
-from relevo.observe.service_names import title
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 # -- rows and columns --------------------------------------------------------------------------------------------------
 

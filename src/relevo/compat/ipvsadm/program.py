@@ -32,8 +32,8 @@ from relevo.errors import ControlError, HostError, PlaneError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.host.files.text_file import InvalidText, decode_text_file
 from relevo.model import ServiceKey
-from relevo.observe.service_names import title
-from relevo.observe.snapshot import ServiceSnapshot
+from relevo.model.service_names import title
+from relevo.model.snapshot import ServiceSnapshot
 from relevo.planes.ipvs.convert import FULLNAT, key_of
 from relevo.planes.registry import is_kernel_table
 from relevo.wire.netlink.ipvs_netlink import Command, Service, ServiceId

@@ -57,6 +57,7 @@ from relevo.model.path_check import PathResult, PathTarget, is_active
 from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.service_table import Connection, ConnectionFilter, ServerEntry
+from relevo.model.snapshot import BalancerSnapshot
 from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import RememberWriters, StartDiagnosis
 from relevo.node.balancer.flood_reports import FloodProtectionChanged
@@ -77,7 +78,6 @@ from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import InstanceChanged, InstanceHandover, LocalAddresses, SessionChanged
 from relevo.node.vrrp.inputs import Observation, PlaneFailing, PlaneReady, Standby, Synced
 from relevo.observe.event_history import EventKind, EventState
-from relevo.observe.snapshot import BalancerSnapshot
 from relevo.planes import registry
 
 FULL_SYNC_TIMEOUT_S: Final = 20.0

@@ -21,6 +21,7 @@ from relevo.model.checks import ProbeCheck
 from relevo.model.connection_log import LogBatch
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import SyncState
+from relevo.model.snapshot import BalancerSnapshot
 from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import RememberWriters, ServerFound, ServiceFound, StartDiagnosis
 from relevo.node.balancer.flood_reports import FloodProtectionChanged
@@ -41,7 +42,6 @@ from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
 from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.vrrp.effects import InstanceHandover, LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
-from relevo.observe.snapshot import BalancerSnapshot
 
 
 class Start(msgspec.Struct, frozen=True):

@@ -34,8 +34,8 @@ from relevo.host.processes.bgp_nexthop_interface import NextHopInterface
 from relevo.model import Configuration
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.snapshot import BgpRouteSnapshot, BgpSnapshot
 from relevo.node.balancer.select_bgp_routes import RouteChanged, WithholdReason
-from relevo.observe.snapshot import BgpRouteSnapshot, BgpSnapshot
 
 
 class _RouteState(NamedTuple):

@@ -19,7 +19,7 @@ from relevo.fsm.reporting import Incident
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.model.connection_log import BUFFER_SIZE, RECORD, ConnectionLog, LogBatch
 from relevo.model.problem_kinds import IncidentKind
-from relevo.observe.snapshot import ConnectionLogSnapshot
+from relevo.model.snapshot import ConnectionLogSnapshot
 
 CHUNK: Final = 500 * RECORD.size
 """Bytes of records that are formatted at a time, which occupies the event loop for a few milliseconds."""

@@ -19,11 +19,11 @@ from relevo.daemon.clock import Clock
 from relevo.daemon.control.event_files import EventFiles
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import Snapshot
 from relevo.model.subject import Owners
 from relevo.observe.chart_history import ChartHistory, ChartSamples
 from relevo.observe.event_history import Event, EventKind, EventState, History
 from relevo.observe.rate_history import INTERVAL_S, Rates
-from relevo.observe.snapshot import Snapshot
 
 MAX_WAIT_S: Final = 60.0
 MAX_EVENTS: Final = 12_000

@@ -21,11 +21,11 @@ from relevo.errors import ControlError, NoResponse, UnknownName
 from relevo.model import Configuration
 from relevo.model.readiness import BGP
 from relevo.model.reason import Reason
+from relevo.model.service_names import is_same
+from relevo.model.snapshot import InstanceSnapshot, Snapshot
 from relevo.model.trackers import PassesOn
 from relevo.model.vrrp_state import VrrpState
-from relevo.observe.backup_readiness import failover_objection, objection_to_all
-from relevo.observe.service_names import is_same
-from relevo.observe.snapshot import InstanceSnapshot, Snapshot
+from relevo.node.cluster.backup_readiness import failover_objection, objection_to_all
 
 REPORT_DELAY_S: Final = 5.0
 """The usual maximum age of a peer's report. A refusal waits this long, because the peer may just have been repaired."""

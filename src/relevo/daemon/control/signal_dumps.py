@@ -24,7 +24,7 @@ from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.path_security import remove_file
 from relevo.host.processes import systemd
 from relevo.model.problem_kinds import IncidentKind, Kind
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 from relevo.severity import Severity
 
 if TYPE_CHECKING:

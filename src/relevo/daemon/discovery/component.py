@@ -42,10 +42,10 @@ from relevo.host.files.state_file import StateName
 from relevo.model import Configuration
 from relevo.model.discovery import FoundServer, Source, SourceKind
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
+from relevo.model.snapshot import SourceSnapshot
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.discovery.discovered_servers import DiscoveredServers
 from relevo.node.discovery.validate_servers import count_usable
-from relevo.observe.snapshot import SourceSnapshot
 from relevo.wire.damaged_json import intact_objects
 
 MIN_UPDATE_INTERVAL_S: Final = 1.0

@@ -30,10 +30,10 @@ from relevo.model.ended_connections import SequenceNumbers
 from relevo.model.local_connections import LocalConnection, ResetScope
 from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind
+from relevo.model.snapshot import Snapshot
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.local_connections.connection_table import MAX_CONNECTIONS, ConnectionTable
 from relevo.observe.health import other_masters
-from relevo.observe.snapshot import Snapshot
 from relevo.wire.netlink.sock_diag import SocketId, connection_of
 
 POLL_S: Final = 0.2

@@ -8,7 +8,7 @@ import msgspec
 
 from relevo.fsm.reporting import Reportable
 from relevo.model import Mail
-from relevo.observe.snapshot import MailSnapshot
+from relevo.model.snapshot import MailSnapshot
 
 SecretKind = Literal["password", "webhook"]
 """Secrets that are kept in files: the SMTP password and the webhook URL."""

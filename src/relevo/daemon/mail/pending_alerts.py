@@ -53,7 +53,7 @@ from relevo.host.processes.fork import describe_exit
 from relevo.model import Mail
 from relevo.model.configuration import is_url
 from relevo.model.problem_kinds import MAILS, WEBHOOK_ALERTS, IncidentKind, Kind, mails_to
-from relevo.observe.snapshot import MailSnapshot
+from relevo.model.snapshot import MailSnapshot
 from relevo.severity import Severity
 from relevo.wire.damaged_json import intact_strings
 from relevo.wire.ipc_framing import decoder

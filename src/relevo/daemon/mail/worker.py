@@ -36,7 +36,7 @@ from relevo.fsm.reporting import Incident, process_limits_report
 from relevo.host.processes.hostname import DefaultSender
 from relevo.host.processes.landlock import OWN
 from relevo.model.problem_kinds import IncidentKind
-from relevo.observe.snapshot import MailSnapshot
+from relevo.model.snapshot import MailSnapshot
 
 if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues
     from relevo.alerts.outbox import Outbox

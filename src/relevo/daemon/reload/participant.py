@@ -41,11 +41,11 @@ from relevo.model import Configuration
 from relevo.model.cluster_commands import NodeProgress, Phase, ReloadAction, ReloadCommand
 from relevo.model.compared_settings import Section
 from relevo.model.reason import ReasonKind
+from relevo.model.snapshot import Snapshot
 from relevo.node.balancer.inputs import RunChangedChecks
 from relevo.node.cluster.section_digests import SectionDigests, configuration_digests
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind, EventState
-from relevo.observe.snapshot import Snapshot
 from relevo.reload.reload_phases import FINAL, Symbol, VerifiedReloadMachine
 from relevo.reload.verdict import PhaseResult, ReloadWatch, is_settling, receives_clients
 from relevo.severity import Severity

@@ -24,8 +24,8 @@ from relevo.model import Check, Configuration
 from relevo.model.checks import ProbeCheck
 from relevo.model.path_check import PathResult
 from relevo.model.reload import Consequence, Step
+from relevo.model.snapshot import Snapshot
 from relevo.observe.resolve_names import SubjectNames, declared_services
-from relevo.observe.snapshot import Snapshot
 from relevo.reload import impact
 from relevo.reload.impact.change import ReloadContext
 from relevo.reload.impact.checks import MAX_TRIALS, changed_checks, select_trials, trial_impact

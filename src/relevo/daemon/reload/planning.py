@@ -16,7 +16,7 @@ from relevo.errors import ControlError
 from relevo.host.sockets.abort_socket import list_activity
 from relevo.model import Configuration, Endpoint, VirtualServer
 from relevo.model.compared_settings import Section
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
+from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.reload.impact.rolling import advert_obstacle, channel_obstacle
 from relevo.reload.plan_text import MORE
 

@@ -13,7 +13,7 @@ from relevo.errors import HostError
 from relevo.host.processes.run_command import Outcome, run_command
 from relevo.host.processes.script_security import Command, prepare, start_error
 from relevo.model import Configuration, GlobalDefs, Script, TrackerKind, VrrpScript
-from relevo.observe.snapshot import Snapshot
+from relevo.model.snapshot import Snapshot
 
 MAX_WAIT_S: Final = 6.0
 """A script with a longer timeout that is still running after this time has no result, and is left to the verification."""

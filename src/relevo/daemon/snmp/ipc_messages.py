@@ -9,10 +9,10 @@ import msgspec
 from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.reporting import Reportable
+from relevo.model.snapshot import BalancerSnapshot, VrrpSnapshot
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
-from relevo.observe.snapshot import BalancerSnapshot, VrrpSnapshot
 from relevo.snmp.changes import Change
 from relevo.snmp.traps import ServicesStopped
 

@@ -20,8 +20,8 @@ from relevo.errors import HostError, NoResponse
 from relevo.fsm.reporting import process_limits_report
 from relevo.host.network.interfaces import Interfaces
 from relevo.model import Configuration
+from relevo.model.snapshot import BalancerSnapshot, VrrpSnapshot
 from relevo.node.balancer.inputs import UseConfiguration
-from relevo.observe.snapshot import BalancerSnapshot, VrrpSnapshot
 from relevo.snmp.node_state import CachedSnapshot, NodeState
 from relevo.snmp.subagent import Subagent
 

@@ -50,6 +50,7 @@ from relevo.model.process import PlaneAtStop
 from relevo.model.readiness import AttachmentChanged, HostReadiness
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.backup_readiness import differs_from_healthy_master, equals_its_peers, may_preempt
 from relevo.node.cluster.command_exchange import SendCommand
 from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.cluster.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
@@ -57,11 +58,10 @@ from relevo.node.cluster.section_digests import SectionDigests
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, OutdatedPrimaries, SessionChanged
 from relevo.node.vrrp.engine import startup_hold_s
+from relevo.node.vrrp.failover_cause import Amended
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneFailing, PlaneReady, Standby, Synced
 from relevo.node.vrrp.resume_state import ResumeState
-from relevo.observe.backup_readiness import differs_from_healthy_master, equals_its_peers, may_preempt
 from relevo.observe.describe_decision import describe_decision
-from relevo.observe.failover_cause import Amended
 from relevo.observe.vrrp_snapshot import with_findings
 from relevo.severity import Severity
 

@@ -1,7 +1,7 @@
 """Keeps the reasons for VRRP transitions across restarts of the VRRP process, and adds those that only the supervisor knows.
 
     this node steps down   requester or fault ─▶ ``StepDownReasons`` ─▶ the hellos of the VRRP process
-    this node takes over   the reason from ``observe.failover_cause`` ─▶ the event, the alert and the status
+    this node takes over   the reason from ``node.vrrp.failover_cause`` ─▶ the event, the alert and the status
 
 An alert is sent immediately, with the cause known at that time. Later information amends the event, and is a new event too.
 """
@@ -20,13 +20,13 @@ from relevo.daemon.trackers import TrackersComponent
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import InstanceSnapshot, VrrpSnapshot
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.hello_exchange import StepDownReasons
 from relevo.node.trackers import Trackers
 from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.failover_cause import TAKEOVERS, Amended, cause_of, master_of
 from relevo.observe.event_history import Event, EventKind, EventState
-from relevo.observe.failover_cause import TAKEOVERS, Amended, cause_of, master_of
-from relevo.observe.snapshot import InstanceSnapshot, VrrpSnapshot
 from relevo.severity import Severity
 
 _SCRIPT_FAULTS: Final = (FaultKind.SCRIPT_FAILED, FaultKind.ROLE_MISSING)

@@ -7,6 +7,7 @@ import msgspec
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, SnapshotFailed, Stop, TakeSnapshot
 from relevo.fsm.reporting import Reportable
 from relevo.model.cluster_commands import PeerOutcome
+from relevo.model.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot
 from relevo.node.balancer.inputs import PeerDigests, PeerWriters
 from relevo.node.cluster.command_exchange import CommandExecuted, CommandReceived, SendCommand
 from relevo.node.cluster.hello_exchange import NodeStatus
@@ -25,6 +26,7 @@ from relevo.node.vrrp.effects import (
     SessionChanged,
     VipsHandedOver,
 )
+from relevo.node.vrrp.failover_cause import Amended
 from relevo.node.vrrp.inputs import (
     AnnouncementRequested,
     FailoverRequested,
@@ -35,8 +37,6 @@ from relevo.node.vrrp.inputs import (
     Standby,
     Synced,
 )
-from relevo.observe.failover_cause import Amended
-from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot
 
 
 class SnapshotResponse(Response, frozen=True, tag=True):

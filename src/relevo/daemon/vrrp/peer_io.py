@@ -46,8 +46,8 @@ from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.cluster.hello_exchange import HELLO_INTERVAL_S, HelloSender, NodeStatus
 from relevo.node.vrrp.effects import PublishInstanceStatus
 from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.failover_cause import Takeovers
 from relevo.node.vrrp.inputs import HelloReceived, Input, PeersConfigured
-from relevo.observe.failover_cause import Takeovers
 
 
 class _Settings(NamedTuple):

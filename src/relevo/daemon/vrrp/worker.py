@@ -60,7 +60,6 @@ from relevo.node.cluster.command_exchange import CommandExecuted, SendCommand
 from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.cluster.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.cluster.section_digests import SectionDigests
-from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp import effects as do
@@ -70,6 +69,7 @@ from relevo.node.vrrp.inputs import NetworkState
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.observe.cluster_snapshot import members, unreachable_peers
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
+from relevo.reload.steps.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 
 STALL_S: Final = 0.1
 """A loop iteration that ends this late is a stall. The value exceeds the scheduling delay on a busy host."""

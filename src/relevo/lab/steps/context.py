@@ -25,8 +25,8 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.steps.expectations import SLACK_S, Expectations, ExpectedMail
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, RealServer, VirtualServer
+from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 FIRST_CLIENT: Final = 10_000
 """Lower client numbers are reserved for long-lived connections and probes (``relevo.lab.client``)."""

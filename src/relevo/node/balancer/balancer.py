@@ -10,14 +10,13 @@ the table must change. When a server fails::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import ClassVar, Final
 
 from relevo.fsm.base import earliest
 from relevo.fsm.pool import PoolMachine
 from relevo.model import Configuration, ServiceKey, VirtualServer
 from relevo.model.address_index import AddressIndex
-from relevo.model.reload import Step
 from relevo.model.service_table import ServiceState
 from relevo.node.balancer.checks.passive_checks import PassiveChecks
 from relevo.node.balancer.clients.monitor import ClientMonitor
@@ -39,7 +38,6 @@ from relevo.node.balancer.table.plane_table import PlaneTable
 from relevo.node.balancer.table.reconciler import Reconciler
 from relevo.node.cluster.config_consistency import ConsistencyCheck
 from relevo.node.component import Component
-from relevo.node.plan.balancer import BalancerBefore, balancer_steps
 
 
 class Balancer:
@@ -71,15 +69,6 @@ class Balancer:
         self.services.writer_memory = state.writer_memory
         for observed in state.inputs():
             self.receive(observed, now)
-
-    def dry_run(self, new: Configuration, observed: Sequence[ServiceState], now: float, *, shared: bool) -> Iterator[Step]:
-        """Return the steps of a reload on the ``observed`` table, and change nothing. ``shared``: other programs use it too."""
-        services = self.services.copy()
-        effects = services.configure(new, now, starting=False)
-        # Operations that are due anyway, for example after a change with ``relevo ipvsadm``, are not caused by the reload.
-        due = set(self.reconciler.copy(self.services).differences(observed, shared=shared))
-        operations = [each for each in self.reconciler.copy(services).differences(observed, shared=shared) if each not in due]
-        return balancer_steps(BalancerBefore(self.services), effects, operations, observed, services)
 
     @property
     def configuration(self) -> Configuration:

@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from relevo.model.snapshot import BgpRouteSnapshot, DroppedSnapshot, InstanceSnapshot, Snapshot, TrackerSnapshot
 from relevo.model.trackers import PassesOn
 from relevo.model.vrrp_state import VrrpState
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
-from relevo.observe.snapshot import BgpRouteSnapshot, DroppedSnapshot, InstanceSnapshot, Snapshot, TrackerSnapshot
 
 WAITING: Final = {
     "nopreempt": "It does not preempt the lower-priority master because nopreempt is set.",

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.server_states import ServerRole, ServerStatus
+from relevo.model.snapshot import CheckSnapshot, ServerSnapshot
 from relevo.observe.certificates import format_date
 from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
-from relevo.observe.server_states import ServerRole, ServerStatus
-from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot
 
 
 def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:

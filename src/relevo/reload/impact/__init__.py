@@ -1,7 +1,7 @@
 """Predicts the client impact of a configuration change: certain, none, or unknown from this node.
 
-The operations of a reload (``node.plan``) cover only local actions. They do not show how peers and real servers react, and most
-settings cause no operation. Each changed setting is therefore assessed by a rule; without a rule, its impact is unknown:
+The operations of a reload (``reload.steps``) cover only local actions. They do not show how peers and real servers react, and
+most settings cause no operation. Each changed setting is therefore assessed by a rule; without a rule, its impact is unknown:
 
     happens     [192.0.2.80]:tcp:80 10.0.0.1:80 HTTP_GET: trial check failed (status: 500): the server will be out of …
     harmless    global_defs mail recipients: clients are not affected

@@ -10,7 +10,7 @@ import msgspec
 from relevo.model import Configuration
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact
-from relevo.observe.snapshot import InstanceSnapshot
+from relevo.model.snapshot import InstanceSnapshot
 
 T = TypeVar("T")
 

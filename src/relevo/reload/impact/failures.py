@@ -12,9 +12,9 @@ from relevo.fsm.check import Failure, Result
 from relevo.model import Check, Configuration, Endpoint, RealServer, ServiceKey, VirtualServer
 from relevo.model.path_check import PathResult, PathStatus
 from relevo.model.reason import ReasonKind
+from relevo.model.server_states import ServiceStatus
 from relevo.model.services import has_backups
-from relevo.observe.server_states import ServiceStatus
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.reload.impact.checks import ChangedCheck, assess_in_pool
 from relevo.reload.impact.paths import ChangedPath
 

@@ -6,9 +6,9 @@ from relevo.model import VrrpInstance
 from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact
+from relevo.model.snapshot import InstanceSnapshot
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.model.vrrp_state import VrrpState
-from relevo.observe.snapshot import InstanceSnapshot
 from relevo.reload.impact.change import Change, ReloadContext, Rule, always, no_impact
 
 

@@ -18,9 +18,9 @@ from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, SyncDaemon, Tunnel, TunnelChecksum, TunnelKind, VirtualServer
 from relevo.model.discovery import ANY
 from relevo.model.service_table import client_mask
+from relevo.model.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot
 from relevo.model.snmp import GroupLine, ServerSettings
 from relevo.observe.keepalived_dumps import effective_weight
-from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot
 from relevo.snmp.changes import Change, SetWeight
 from relevo.snmp.mibs.keepalived_global import scalars
 from relevo.snmp.mibs.values import (

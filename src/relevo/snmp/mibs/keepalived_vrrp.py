@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from relevo.model import SyncDaemon, SyncGroup, VirtualAddress, VrrpInstance
+from relevo.model.snapshot import InstanceSnapshot
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.observe.keepalived_dumps import STATES, has_all_addresses, is_set
 from relevo.observe.keepalived_json import authentication_type
 from relevo.observe.network_entries import Entry, entry_name
-from relevo.observe.snapshot import InstanceSnapshot
 from relevo.snmp.changes import Change, SetFlag, SetPriority
 from relevo.snmp.mibs.values import GAUGE, INTEGER, KEEPALIVED, STRING, address_type, command, numbered, packed, scope_type, truth
 from relevo.snmp.node_state import NodeState

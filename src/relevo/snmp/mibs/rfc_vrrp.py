@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from relevo.model import VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import InstanceSnapshot
 from relevo.model.vrrp_state import VrrpState
 from relevo.observe.keepalived_dumps import dropped
 from relevo.observe.keepalived_json import authentication_type
-from relevo.observe.snapshot import InstanceSnapshot
 from relevo.snmp.mibs.keepalived_global import scalars
 from relevo.snmp.mibs.keepalived_vrrp import BACKUP, MASTER, InstanceRow, instance_rows
 from relevo.snmp.mibs.values import COUNTER32, COUNTER64, GAUGE, INTEGER, STRING, packed, truth

@@ -23,11 +23,11 @@ from msgspec import Meta
 from relevo.api import schema
 from relevo.model import Endpoint, Protocol, ServerMode
 from relevo.model.problem_kinds import Level
+from relevo.model.server_states import ServerStatus
 from relevo.model.service_table import ConnectionFilter, Flow
 from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, EventKind
 from relevo.observe.health import NodeHealth
 from relevo.observe.parse_time import Period, period
-from relevo.observe.server_states import ServerStatus
 
 MAX_EVENTS: Final = MAX_SERVER_EVENTS + MAX_OTHER_EVENTS
 """The number of events that the daemon keeps."""

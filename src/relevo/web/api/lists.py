@@ -18,13 +18,13 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.problem_kinds import Level
+from relevo.model.server_states import ServerStatus
 from relevo.model.service_table import Handshakes
+from relevo.model.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.observe.explain import worst_check
 from relevo.observe.health import health_of
 from relevo.observe.range_ports import RangePorts
 from relevo.observe.resolve_names import ServerIndex, resolve_services
-from relevo.observe.server_states import ServerStatus
-from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.web.api.arguments import PageArguments, ServerListArguments, ServiceListArguments, ServiceStatus, SummaryArguments
 from relevo.web.daemon_client import CachedSnapshot, Server, Service, natural_key
 

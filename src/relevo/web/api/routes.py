@@ -17,10 +17,10 @@ from relevo.api import schema
 from relevo.api.schema import Request
 from relevo.errors import UnknownName
 from relevo.model.access_lists import AccessListSummary
+from relevo.model.snapshot import Snapshot
 from relevo.observe.event_history import Event
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.range_ports import with_range_ports
-from relevo.observe.snapshot import Snapshot
 from relevo.observe.snapshot_filter import select
 from relevo.web.api.arguments import (
     AccessChangeArguments,

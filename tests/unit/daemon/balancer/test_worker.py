@@ -59,12 +59,12 @@ from relevo.model.service_table import (
 from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration, UseOverrides
 from relevo.node.balancer.select_bgp_routes import BgpRoutes
 from relevo.node.balancer.table.external_changes import DeletedServices
-from relevo.node.plan.balancer import BalancerBefore
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import InstanceHandover, LocalAddresses
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.memory import MemoryPlane
 from relevo.planes.refusals import Kind, Refusal
+from relevo.reload.steps.balancer import BalancerBefore
 from relevo.speakers.base import SpeakerState
 from tests.sim import writer_cluster
 from tests.support.waiting import async_wait_until

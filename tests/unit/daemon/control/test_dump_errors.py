@@ -8,7 +8,7 @@ import pytest
 from relevo.daemon.control.signal_dumps import JSON, STATS, DumpsComponent
 from relevo.fsm.reporting import Incident
 from relevo.model.problem_kinds import IncidentKind
-from relevo.observe.snapshot import WorkerSnapshot
+from relevo.model.snapshot import WorkerSnapshot
 from relevo.severity import Severity
 from tests.unit.config.compile_shortcuts import with_globals
 from tests.unit.daemon.fake_daemon import FakeDaemon

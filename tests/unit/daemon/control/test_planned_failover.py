@@ -17,8 +17,8 @@ from relevo.daemon.vrrp.maintenance_store import MaintenanceStore
 from relevo.errors import ControlError
 from relevo.model import Configuration
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import GroupSnapshot, VrrpSnapshot
 from relevo.node.vrrp.inputs import PlaneReady, Standby
-from relevo.observe.snapshot import GroupSnapshot, VrrpSnapshot
 from tests.sim.writer_cluster import configuration
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.in_process_daemon import RunningDaemon, relevo

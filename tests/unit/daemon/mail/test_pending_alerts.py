@@ -26,7 +26,7 @@ from relevo.daemon.state_store import StateStore
 from relevo.fsm import alert_queue
 from relevo.host.files.state_file import StateName
 from relevo.model import Endpoint, Mail
-from relevo.observe.snapshot import MailSnapshot
+from relevo.model.snapshot import MailSnapshot
 from tests.support.waiting import async_wait_until
 from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, server_tls, settings
 from tests.unit.alerts.webhook_receiver import Receiver, listening

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.daemon.reload.planning import busy_removals
-from relevo.observe.snapshot import TrafficRates
+from relevo.model.snapshot import TrafficRates
 from tests.unit.in_process_daemon import VIRTUAL, instance
 from tests.unit.observe.snapshots import node, server, service
 from tests.unit.reload.reloads import OLD

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.daemon.reload import script_trials
-from relevo.observe.snapshot import TrackerSnapshot
+from relevo.model.snapshot import TrackerSnapshot
 from tests.unit.observe.snapshots import router
 from tests.unit.reload.reloads import OLD, state, with_script
 

@@ -7,11 +7,11 @@ import pytest
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
 from relevo.model import Configuration, SyncGroup, VrrpInstance
 from relevo.model.reason import Reason, ReasonKind, text_reason
+from relevo.model.snapshot import VrrpSnapshot
 from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.failover_cause import Amended
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.explain import instance as explained
-from relevo.observe.failover_cause import Amended
-from relevo.observe.snapshot import VrrpSnapshot
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.observe.snapshots import NOW, instance, node
 

@@ -57,6 +57,7 @@ from relevo.node.balancer.inputs import (
 from relevo.node.balancer.service_pools import Services
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady
+from relevo.reload.steps.balancer import dry_run_balancer
 from tests.sim.service_host import ServiceHost
 from tests.unit.node.balancer.scenario import NAME, TIMING, Scenario, at, configuration_of, http, server, service, tcp
 from tests.unit.reasons import because
@@ -388,7 +389,7 @@ def test_manual_service_is_owned_once_it_is_configured(only_planned):
     balancer = Balancer(lambda: 0.0)
     balancer.reconciler.manual.record(AddService(state().service), "")
     if only_planned:
-        balancer.dry_run(configuration_of(service(server(1))), [state()], 0.0, shared=False)
+        dry_run_balancer(balancer, configuration_of(service(server(1))), [state()], 0.0, shared=False)
     else:
         configure(balancer, service(server(1)))
         balancer.reconciler.differences([state()], shared=False)

@@ -45,11 +45,11 @@ from relevo.node.balancer.connections.reset_policy import ServerEndings
 from relevo.node.balancer.effects import Effect, ReconcileTable
 from relevo.node.balancer.inputs import Input, PlaneFailed, RestoredState, TableReconciled
 from relevo.node.balancer.service_pools import Services
+from relevo.node.balancer.table.describe_operations import table_steps
 from relevo.node.balancer.table.external_changes import DeletedServices, DriftDetector, ExternalChanges
 from relevo.node.balancer.table.ipvsadm_changes import ManualChanges
 from relevo.node.balancer.table.operations import OperationBatches, key_of, reconcile
 from relevo.node.balancer.table.plane_table import MAX_NAMED, causes_by_service, listen_errors
-from relevo.node.plan.balancer import table_steps
 from relevo.node.vrrp.effects import InstanceHandover, LocalAddresses
 
 

@@ -29,7 +29,7 @@ from relevo.model.endpoint import Endpoint
 from relevo.model.subject import Subject, SubjectKind
 
 if TYPE_CHECKING:
-    from relevo.observe.snapshot import BgpRouteSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
+    from relevo.model.snapshot import BgpRouteSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
 Matcher = Callable[..., bool]
 """Takes all names of an object, and returns whether the subject matches one of them."""

@@ -14,11 +14,11 @@ from relevo.model.compared_settings import FROM_TEXT, Section
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import FILTER_BYTES, MAX_UNSERVED, Attachment, CheckedPort, LocalServiceState, Readiness
 from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
+from relevo.model.server_states import ServiceStatus
+from relevo.model.service_names import title
+from relevo.model.snapshot import DirectorPeerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
-from relevo.observe.local_service import local_service, state_of, takeover_obstacle
-from relevo.observe.server_states import ServiceStatus
-from relevo.observe.service_names import title
-from relevo.observe.snapshot import DirectorPeerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
+from relevo.node.cluster.local_service import local_service, state_of, takeover_obstacle
 from relevo.wire.cluster.hello import MAX_MASTERS, MAX_NAME, truncate
 
 COMPARISON_DELAY_S: Final = 2.0

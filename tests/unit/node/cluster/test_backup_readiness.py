@@ -6,17 +6,17 @@ from msgspec.structs import replace
 from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import HostReadiness, Readiness
 from relevo.model.reason import Reason
-from relevo.observe import health
-from relevo.observe.backup_readiness import (
+from relevo.model.snapshot import UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
+from relevo.node.cluster.backup_readiness import (
     differs_from_healthy_master,
     equals_its_peers,
     failover_objection,
     may_preempt,
     readiness_of,
 )
+from relevo.observe import health
 from relevo.observe.cluster_nodes import Role, cluster_nodes
 from relevo.observe.service_problems import with_critical_problems
-from relevo.observe.snapshot import UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from tests.unit.observe.snapshots import AWAITED, DOWN, NOW, PEER, REFUSED, instance, node, router, server, service
 
 NAME = "TCP 192.0.2.80:80"

@@ -23,7 +23,8 @@ from relevo.model import (
 from relevo.model.checks import CheckTiming, HttpCheck, Url
 from relevo.model.reload import StepAction, format_step
 from relevo.model.service_table import ServerEntry
-from relevo.node.plan.trackers import tracker_steps
+from relevo.reload.steps.balancer import dry_run_balancer
+from relevo.reload.steps.trackers import tracker_steps
 from relevo.schedulers.remap_estimate import moved_share
 from tests.sim.service_host import ServiceHost
 from tests.unit.node.vrrp.simulated_host import configuration_of, instance, make_host, started, wait
@@ -177,7 +178,7 @@ def test_services_of_other_programs_are_not_in_the_plan():
     host = balancing(services(server(1)))
     foreign = balancing(services(server(9), port=99)).table
     observed = [*host.table.values(), *foreign.values()]
-    assert list(host.balancer.dry_run(services(server(1)), observed, host.now, shared=True)) == []
+    assert list(dry_run_balancer(host.balancer, services(server(1)), observed, host.now, shared=True)) == []
 
 
 class Counted(tuple):
@@ -194,7 +195,7 @@ def test_plan_iterates_over_the_servers_a_constant_number_of_times():
     host = balancing(services(*(server(number) for number in range(1, 201))))
     observed = [msgspec.structs.replace(state, servers=Counted(state.servers)) for state in host.table.values()]
     slower = services(*(server(number, weight=2) for number in range(1, 101)))
-    assert len(list(host.balancer.dry_run(slower, observed, host.now, shared=False))) >= 200
+    assert len(list(dry_run_balancer(host.balancer, slower, observed, host.now, shared=False))) >= 200
     assert 0 < Counted.rounds < 20
 
 

@@ -5,8 +5,8 @@ import pytest
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.node.cluster.peer_table import PeerTable
 from relevo.node.vrrp.effects import HostProbed, PeerChanged
+from relevo.node.vrrp.failover_cause import Takeovers, cause_of
 from relevo.node.vrrp.inputs import HelloReceived
-from relevo.observe.failover_cause import Takeovers, cause_of
 from relevo.wire.cluster.hello import Hello, StepDownReport
 
 MASTER, VRID, NOW = "192.0.2.1", 51, 100.0

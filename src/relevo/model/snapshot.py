@@ -2,7 +2,7 @@
 
     Snapshot
     ├── workers
-    ├── director ─── instances ─── trackers
+    ├── vrrp ─── instances ─── trackers
     ├── balancer ─── services ─── servers ─── checks
     ├── bgp ─── routes
     └── sources, mail, webhook, …
@@ -23,9 +23,9 @@ from relevo.model.endpoint import Endpoint
 from relevo.model.process import process_label
 from relevo.model.readiness import CheckedPort, HostReadiness, Readiness
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.server_states import ServerRole, ServerStatus, ServiceStatus
 from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState, Traffic
 from relevo.model.tls import Certificate
-from relevo.observe.server_states import ServerRole, ServerStatus, ServiceStatus
 
 # -- VRRP and BFD (``observe.vrrp_snapshot``) ------------------------------------------------------------------------------
 

@@ -1,16 +1,11 @@
-"""Describes the effect of a reload on a balancer, as steps: its table, its checks, and the quorums of its services.
-
-``relevo plan`` calls ``Balancer.dry_run``. A real reload takes a ``BalancerBefore`` first, and calls ``balancer_steps`` after.
-"""
+"""Describes operations on the table as steps, for the plan of a reload and for the report of a repair."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
 from typing import Final
 
-from relevo.fsm.events import QuorumChanged
-from relevo.model import Check, Endpoint, ServiceKey
+from relevo.model import Endpoint, ServiceKey
 from relevo.model.config_diff import changed_settings
 from relevo.model.port_ranges import equivalent_endpoints
 from relevo.model.reload import Step, StepAction
@@ -28,58 +23,7 @@ from relevo.model.service_table import (
     ServiceState,
 )
 from relevo.model.subject import Subject, SubjectKind
-from relevo.node.balancer.checks.schedule_checks import CheckKey
-from relevo.node.balancer.effects import Effect
-from relevo.node.balancer.service_pools import Services
 from relevo.schedulers.remap_estimate import moved_share
-
-
-class BalancerBefore:
-    """A balancer's state before a reload: its checks, and its services."""
-
-    def __init__(self, services: Services) -> None:
-        self.checks: Mapping[CheckKey, Check] = {key: runner.check for key, runner in services.checks.runners.items()}
-        self.services = frozenset(services.pools)
-
-
-def balancer_steps(
-    before: BalancerBefore,
-    effects: Iterable[Effect],
-    operations: Sequence[Operation],
-    observed: Sequence[ServiceState],
-    services: Services,
-) -> Iterator[Step]:
-    """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``services`` has the new state.
-
-    The result no longer depends on the balancer, so it may be consumed later.
-    """
-    steps: list[Step] = []
-    for name in sorted(services.initial_checks.pending.keys() - before.services):
-        steps += [Step(StepAction.ADD_SERVICE, str(key), "after the first checks") for key in services.pools[name].service.keys]
-    steps += _check_steps(before.checks, BalancerBefore(services).checks)
-    for effect in effects:
-        if isinstance(effect, QuorumChanged):
-            change, breaks = ("gained", "") if effect.up else ("lost", "its servers no longer receive clients")
-            steps.append(Step(StepAction.CHANGE_QUORUM, effect.service, f"{change} with weight {effect.weight}", breaks))
-    return chain(table_steps(operations, observed), steps)
-
-
-def _check_steps(before: Mapping[CheckKey, Check], after: Mapping[CheckKey, Check]) -> list[Step]:
-    steps = [Step(StepAction.DELETE_CHECK, _check_text(key)) for key in before if key not in after]
-    for key, check in after.items():
-        if key not in before:
-            steps.append(Step(StepAction.ADD_CHECK, _check_text(key)))
-        elif before[key] != check:
-            steps.append(Step(StepAction.EDIT_CHECK, _check_text(key), changed_settings(before[key], check)))
-    return steps
-
-
-def _check_text(key: CheckKey) -> str:
-    service, endpoint, (kind, number) = key
-    return f"{kind} of {endpoint} in {service}" + (f" (number {number + 1})" if number else "")
-
-
-# -- operations on the table -------------------------------------------------------------------------------------------
 
 MIN_MOVED_SHARE: Final = 0.0005
 """The plan omits a smaller share of remapped clients, because it would be shown as 0.0 %."""

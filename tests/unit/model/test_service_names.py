@@ -10,11 +10,11 @@ from msgspec.structs import asdict, replace
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_names import all_names, is_same, is_substring, similar
+from relevo.model.snapshot import CheckSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from relevo.observe.event_history import EventKind, History
 from relevo.observe.health import health_of
 from relevo.observe.resolve_names import ServerIndex, SubjectNames, owned, resolve, subjects_of
-from relevo.observe.service_names import all_names, is_same, is_substring, similar
-from relevo.observe.snapshot import CheckSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from relevo.observe.snapshot_filter import event_filter, event_label, select
 from tests.unit.observe.related_objects import cluster
 from tests.unit.observe.snapshots import EXPIRED, MISSING, NOW, STUCK, instance, node, server, service

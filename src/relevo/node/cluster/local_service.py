@@ -9,9 +9,9 @@ from relevo.fsm.fault_kinds import FaultKind
 from relevo.model import TrackerKind
 from relevo.model.readiness import Attachment, LocalService, LocalServiceState
 from relevo.model.reason import Reason, ReasonKind, join_reasons
+from relevo.model.snapshot import InstanceSnapshot, Snapshot, TrackerSnapshot
 from relevo.model.trackers import PassesOn
 from relevo.model.vrrp_state import VrrpState
-from relevo.observe.snapshot import InstanceSnapshot, Snapshot, TrackerSnapshot
 from relevo.wire.cluster.hello import MAX_NAME, truncate
 
 MAX_REASON: Final = 100
