@@ -21,7 +21,7 @@ SUITES: Final = {
     # make test.
     "host": ". netns/test_failover.py deployments/test_rules.py interop/command_lines",
     # make e2e. Tests with the marker "e2e" belong here too.
-    "clusters": f"interop netns deployments/outages deployments/soak platforms releases system {LONG}",
+    "clusters": f"interop netns deployments/node_faults deployments/soak platforms releases system {LONG}",
     # make e2e. These tests start their own kernels, or need the initial network namespace.
     "outside": "uml test_package.py interop/test_track_process_vs_keepalived.py",
     # make e2e.

@@ -5,7 +5,6 @@ import difflib
 import fcntl
 import importlib.util
 import os
-import platform
 import random
 import re
 import shutil
@@ -78,13 +77,9 @@ def includes(source, path):
 def build_commands(path):
     """Return the commands for each object that depends on a source file. They ignore warnings, which many mutants cause."""
     from relevo.planes.ebpf import build as ebpf
-    from relevo.planes.proxy import build as proxy
 
     if path.suffix == ".py":
         return {}
-    if path.samefile(proxy.SOURCE):
-        target = proxy.object_file(platform.machine())
-        return {target: [[*command, "-w"] for command in proxy._commands(platform.machine(), target)]}
     targets = {name: ebpf.object_file(name) for name in ebpf.ALL_OBJECTS if includes(ebpf.source_file(name), path)}
     return {target: [[*command, "-w"] for command in ebpf._commands(name, target)] for name, target in targets.items()}
 

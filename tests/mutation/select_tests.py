@@ -13,10 +13,7 @@ from tests.run_changed import common_names
 
 DIRECTORIES = ("unit", "sim", "conformance", "ebpf")
 """The tests in the other directories wait for real clusters, which takes too long for each mutant."""
-C_TESTS = {
-    "src/relevo/planes/ebpf/": ("tests/ebpf/", "tests/conformance/test_ebpf"),
-    "src/relevo/planes/proxy/": ("tests/unit/planes/proxy/", "tests/conformance/test_proxy"),
-}
+C_TESTS = ("tests/ebpf/", "tests/conformance/test_ebpf")
 """The tests of the C sources, which have no coverage records."""
 C_LIMIT_FACTOR = 4
 MAX_WEIGHED_LINES = 60
@@ -117,9 +114,8 @@ class Selector:
 
     def _candidates(self, mutant):
         """Yield the tests of ever wider scopes, because a line may be newer than the records."""
-        for sources, tests in C_TESTS.items():
-            if mutant.path.startswith(sources) and not mutant.path.endswith(".py"):
-                yield self._tests(prefix=tests)
+        if not mutant.path.endswith(".py"):
+            yield self._tests(prefix=C_TESTS)
         keys = line_keys(mutant.path)
         if self.runs_on_import(mutant):
             yield self._tests({*keys, *keys_of_users(mutant)})

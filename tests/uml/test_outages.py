@@ -18,7 +18,7 @@ OUTAGE_SEEDS = "1 9 19 41 51 65"
 @pytest.mark.slow
 @pytest.mark.usefixtures("modprobe")
 @pytest.mark.uml(
-    "sh", "-c", f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.deployments.outages --ipvs --at-once 1 {SEEDS}"
+    "sh", "-c", f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.deployments.node_faults --ipvs --at-once 1 {SEEDS}"
 )
 def test_total_outages_on_ipvs_are_critical_and_named(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
@@ -31,7 +31,7 @@ def test_total_outages_on_ipvs_are_critical_and_named(ran: CommandResult) -> Non
 @pytest.mark.uml(
     "sh",
     "-c",
-    f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.deployments.outages --ipvs --outages --at-once 2 {OUTAGE_SEEDS}",
+    f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.deployments.node_faults --ipvs --outages --at-once 2 {OUTAGE_SEEDS}",
 )
 def test_outages_of_one_client_on_ipvs_are_blamed_on_the_right_party(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]

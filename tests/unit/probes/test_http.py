@@ -590,7 +590,7 @@ def test_every_failure_kind_is_covered_by_a_test() -> None:
     names = (
         "test_http.py",
         "test_tcp.py",
-        "../../databases/test_checks.py",
+        "../../interop/databases/test_checks.py",
         "test_smtp_dns_udp_ping.py",
         "../daemon/balancer/test_misc_checks.py",
         "../node/balancer/test_balancer.py",

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.conftest import program
-from tests.deployments.outages.run_seeds import run_trials, summary
-from tests.deployments.outages.scenario import generate_outage
+from tests.deployments.node_faults.run_seeds import run_trials, summary
+from tests.deployments.node_faults.scenario import generate_outage
 from tests.scale import FRESH
 
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from tests.conftest import program
-from tests.deployments.outages.judge import Problem, Record, Verdict, judge
-from tests.deployments.outages.run_seeds import Trial, run_trials, summary
-from tests.deployments.outages.scenario import COMBINATIONS, generate
+from tests.deployments.node_faults.judge import Problem, Record, Verdict, judge
+from tests.deployments.node_faults.run_seeds import Trial, run_trials, summary
+from tests.deployments.node_faults.scenario import COMBINATIONS, generate
 from tests.deployments.rules import Attempt
 from tests.scale import FRESH
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
-from tests.deployments.outages.faults import NODE, PARTIES, RETURN_PATH, SERVERS
-from tests.deployments.outages.scenario import INSIDE, Scenario
+from tests.deployments.node_faults.faults import NODE, PARTIES, RETURN_PATH, SERVERS
+from tests.deployments.node_faults.scenario import INSIDE, Scenario
 from tests.deployments.rules import STATUS_LIMIT_S, Attempt, is_false_alarm, total_outages, unreported_outages
 
 SETTLE_S: Final = 3.0

@@ -1,13 +1,13 @@
-"""python -m tests.deployments.outages SEEDS…: compare the verdict with the clients for these seeds, such as 0-99."""
+"""python -m tests.deployments.node_faults SEEDS…: compare the verdict with the clients for these seeds, such as 0-99."""
 
 from __future__ import annotations
 
 import argparse
 import sys
 
-from tests.deployments.outages.run_seeds import run_trials, summary
-from tests.deployments.outages.scenario import COMBINATIONS, IPVS_COMBINATIONS, generate, generate_outage
-from tests.deployments.outages.site import RELEVO
+from tests.deployments.node_faults.run_seeds import run_trials, summary
+from tests.deployments.node_faults.scenario import COMBINATIONS, IPVS_COMBINATIONS, generate, generate_outage
+from tests.deployments.node_faults.site import RELEVO
 from tests.interop.config_differential.__main__ import seeds
 
 

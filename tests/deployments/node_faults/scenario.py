@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
-from tests.deployments.outages.faults import FAULTS, HARMLESS, PARTIES, Fault
+from tests.deployments.node_faults.faults import FAULTS, HARMLESS, PARTIES, Fault
 
 Combination = tuple[str, str, Fault]
 """A data plane, a forwarding method and a fault."""

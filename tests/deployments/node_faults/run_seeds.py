@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from multiprocessing import get_context
 from typing import Final, NamedTuple
 
-from tests.deployments.outages.judge import Judgement, Record, judge
-from tests.deployments.outages.scenario import Scenario
-from tests.deployments.outages.site import RELEVO, run
+from tests.deployments.node_faults.judge import Judgement, Record, judge
+from tests.deployments.node_faults.scenario import Scenario
+from tests.deployments.node_faults.site import RELEVO, run
 
 STAGGER_S: Final = 3.0
 """Delay between the first trials, because starting the daemon is the CPU-intensive phase."""

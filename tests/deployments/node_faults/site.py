@@ -15,8 +15,8 @@ from random import Random
 from typing import Final
 
 from relevo.lab.namespaces import mount_private_bpffs
-from tests.deployments.outages.judge import Problem, Record, Verdict
-from tests.deployments.outages.scenario import BANNED, CLIENTS, INSIDE, NODE, OUTSIDE, ROUTER, WEB_PORT, Scenario
+from tests.deployments.node_faults.judge import Problem, Record, Verdict
+from tests.deployments.node_faults.scenario import BANNED, CLIENTS, INSIDE, NODE, OUTSIDE, ROUTER, WEB_PORT, Scenario
 from tests.deployments.rules import PARTIAL_LIMIT_S, STATUS_LIMIT_S, Attempt
 from tests.support.daemon import RELEVO, Daemon
 from tests.support.network import NO_ARP_FOR_LOOPBACK, Network
