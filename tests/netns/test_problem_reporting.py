@@ -176,7 +176,7 @@ def check_outputs(testbed: ScenarioRig, scenario: Scenario) -> tuple[object, ...
         wait_until(lambda: kind in kinds_in_metrics(testbed), 10, "the metric reports the problem")
     reported = next((problem for problem in problems(testbed) if problem.kind is kind), None)
     assert (reported is None) == (kind is None)
-    head = f"{reported.level.upper()} {reported.label} {reported.kind.sentence}" if reported else "ll is well"
+    head = f"{reported.level.upper()} {reported.subject} {reported.kind.sentence}" if reported else "ll is well"
     command = testbed.relevo("status", "--problems")
     status, health = get(testbed, f"{WEB_URL}/api/v1/health")
     level = json.loads(health)["level"]
