@@ -23,7 +23,8 @@ def structs() -> list[type[msgspec.Struct]]:
         for value in vars(importlib.import_module(f"relevo.model.{module.name}")).values():
             if isinstance(value, type) and issubclass(value, msgspec.Struct) and value is not msgspec.Struct:
                 found[value.__name__] = value
-    return list(found.values())
+    # The snapshot is the JSON of the status, so clients read all its fields.
+    return [struct for struct in found.values() if struct.__module__ != "relevo.model.snapshot"]
 
 
 def names_read(tree: ast.AST) -> set[str]:
