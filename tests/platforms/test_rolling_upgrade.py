@@ -1,4 +1,4 @@
-"""The rolling upgrade of the guide from the package of the last release, on Linux 6.1, where both data planes use tc filters.
+"""The rolling upgrade of the guide from the package of the last release, on Linux 6.1, where the data planes use tc filters.
 
 ``pytest --log-cli-level=info`` shows the number of requests and alerts.
 """
@@ -80,7 +80,8 @@ def test_upgrade_loses_nothing_and_leaves_no_filter_of_the_release(pair: Pair, p
     wait_until(lambda: all(queues(pair).values()), TIMEOUT_S, "alerts are queued without a mail server")
     before = queues(pair)
     released_filters = tc_filters(pair)
-    assert {each.split()[0] for each in released_filters} == RUN_DIRS.keys()
+    if plane == "ebpf":  # ipvs has a filter only around a takeover
+        assert {each.split()[0] for each in released_filters} == RUN_DIRS.keys()
 
     services, sending = itertools.cycle([(VIP, 80), (VIP, 81)]), itertools.cycle(busy)
     with counting_results(request, PAUSE_S) as requests, counting_results(lambda: next(sending).echo(), PAUSE_S) as echoes:
