@@ -40,8 +40,13 @@ def evaluate_host(
     vips = configuration.virtual_addresses()
     routed: set[int] = set()
     unrouted: list[str] = []
+    on_vips: list[ServiceKey] = []
+    lacks_forwarding = False
     for service in configuration.virtual_servers:
         for key in (key for key in service.keys if key.endpoint.address in vips or (key.mark and vips)):
+            on_vips.append(key)
+            if routes.lacks_forwarding(service) and not awaits_script(key):
+                lacks_forwarding = True
             if cause := routes.obstacle(service, key):
                 causes.setdefault(key, cause)
             if key.mark or (plane != PlaneName.PROXY and not _translates(service)):
@@ -51,8 +56,11 @@ def evaluate_host(
                 routed.add(version)
             elif not routes.change_at_takeover and not awaits_script(key):
                 unrouted.append(str(key))
+    obstacles = {str(key): cause for key, cause in causes.items() if not awaits_script(key)}
+    serves_nothing = bool(on_vips) and all(str(key) in obstacles for key in on_vips)
     return HostReadiness(
-        obstacles={str(key): cause for key, cause in causes.items() if not awaits_script(key)},
+        obstacles=obstacles,
+        cannot_forward=lacks_forwarding or serves_nothing,
         obstacles_before_script={str(key): cause for key, cause in causes.items() if awaits_script(key)},
         routed=tuple(sorted(routed)),
         unrouted=tuple(unrouted),
@@ -99,10 +107,13 @@ class _Routes:
             return ""
         if all(self._is_unreachable(server.endpoint.address) for server in service.real_servers):
             return "this node has no route to any of its servers"
+        if self.lacks_forwarding(service):
+            return f"IP forwarding is off ({forwarding_sysctl(ipv6=key.is_ipv6)}), so the replies of its servers are dropped"
+        return ""
+
+    def lacks_forwarding(self, service: VirtualServer) -> bool:
         translated = (server.endpoint.address for server in service.real_servers if server.forwarding in TRANSLATING)
-        if self._plane != PlaneName.IPVS or not any(map(self._needs_forwarding, translated)):
-            return ""
-        return f"IP forwarding is off ({forwarding_sysctl(ipv6=key.is_ipv6)}), so the replies of its servers are dropped"
+        return self._plane == PlaneName.IPVS and any(map(self._needs_forwarding, translated))
 
     def _is_unreachable(self, address: str) -> bool:
         if self.change_at_takeover or self.lookup(address) is not None:

@@ -256,7 +256,7 @@ class Extension(enum.Enum):
     PLANE_FAILOVER = Declaration(
         title="failover after an internal failure",
         effect="does not preempt, and then lowers the priority of the instances with virtual servers to 1 and offers their VIPs",
-        trigger="The host cannot forward a service or the data plane is failing, and then the data plane cannot be rebuilt.",
+        trigger="The host cannot forward, or the data plane is failing, and then the data plane cannot be rebuilt.",
         purpose="A peer that works takes the VIPs.",
         applies=_has_instances_and_services,
     )

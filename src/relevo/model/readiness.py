@@ -21,6 +21,9 @@ class HostReadiness(msgspec.Struct, frozen=True, kw_only=True):
 
     obstacles: dict[str, str] = {}
     """Why the host would serve no remote client, or none through another host, by virtual server."""
+    cannot_forward: bool = False
+    """Whether IP forwarding is off, or every virtual server has an obstacle. The node then does not preempt. An obstacle of only
+    some virtual servers is no such reason: the master probably has it too, as with a service that is no longer used."""
     routed: tuple[int, ...] = ()
     """The IP versions for which the host has a default route."""
     unrouted: tuple[str, ...] = ()

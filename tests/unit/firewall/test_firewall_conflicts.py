@@ -617,6 +617,25 @@ def test_routes_are_missing_only_if_a_takeover_would_not_add_them():
     assert (readiness().routed, readiness().unrouted) == ((4,), ())
 
 
+def test_host_cannot_forward_only_without_forwarding_or_with_an_obstacle_for_every_service(iptables):
+    head = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
+    head += "\nvirtual_server 10.0.0.9 81 {\nlb_kind DR\nreal_server 10.1.0.2 81 {\n}\n}"
+    configuration = configured(head=head)
+
+    def evaluated():
+        conflicts = find_conflicts(configuration, "ipvs", with_closed=True).conflicts
+        host = evaluate_host(configuration, "ipvs", conflicts, frozenset())
+        return len(host.obstacles), host.cannot_forward
+
+    Path("/proc/sys/net/ipv4/conf/eth1/forwarding").write_text("1")
+    for ports, expected in {"82": (0, False), "81": (1, False), "80:81": (2, True)}.items():
+        iptables("filter", f"-A INPUT -p tcp --dport {ports} -j REJECT")
+        assert evaluated() == expected
+    iptables("filter", "-A INPUT -j ACCEPT")
+    Path("/proc/sys/net/ipv4/conf/eth1/forwarding").write_text("0")
+    assert evaluated() == (1, True)
+
+
 def test_ipvs_needs_forwarding_for_the_replies_of_remote_servers():
     Path("/proc/sys/net/ipv4/conf/eth1/forwarding").write_text("0")
     assert "net.ipv4.ip_forward" in str(readiness().obstacles)

@@ -341,7 +341,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         waiting = _checking_instances(configuration) if self._awaits_checks else frozenset()
         outdated = frozenset(instance.name for instance in configuration.vrrp_instances if self._is_outdated)
         held, providers = self.maintenance.names(configuration), self._providers
-        is_obstructed = bool(self._host.obstacles) and Extension.PLANE_FAILOVER.is_allowed(configuration)
+        is_obstructed = self._host.cannot_forward and Extension.PLANE_FAILOVER.is_allowed(configuration)
         standby = Standby(
             in_maintenance=held,
             awaiting_checks=waiting,

@@ -190,7 +190,7 @@ class Standby(msgspec.Struct, frozen=True, tag=True):
     without_provider: frozenset[str] = frozenset()
     """The ``address_provider`` does not answer this node, which could then probably not attach the VIPs."""
     obstructed: frozenset[str] = frozenset()
-    """The sysctls, routes or firewall of this host would stop the clients of a virtual server (``HostReadiness``)."""
+    """The sysctls, routes or firewall of this host would stop its clients (``HostReadiness.cannot_forward``)."""
     routed_here: frozenset[str] = frozenset()
     """The provider routes the VIPs to this node. A backup keeps them on its interface until the master has attached them."""
     requested_here: frozenset[str] = frozenset()

@@ -27,7 +27,7 @@ WAITING: Final = {
     "preempt_delay": "Preemption is delayed by preempt_delay.",
     "outdated_configuration": "Preemption is delayed until this node has the newer configuration of the master.",
     "address_provider": "Preemption is delayed until the provider answers this node.",
-    "cannot_forward": "Preemption is delayed until this node can forward the clients of every virtual server.",
+    "cannot_forward": "Preemption is delayed until this node can forward its clients.",
     "checks": "Preemption is delayed until this node's first health checks have passed.",
     "tracker": "Preemption is delayed until every tracker has a result.",
 }

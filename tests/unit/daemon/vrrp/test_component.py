@@ -75,7 +75,7 @@ def test_obstacle_of_the_host_holds_the_instances_that_forward(extensions: str, 
     daemon = FakeDaemon(tmp_path, FakeTrackers())
     daemon.configuration = compile_text(text, "f").configuration
     component = VrrpComponent(daemon)
-    component.receive(HostReadiness(obstacles={"TCP 192.0.2.1:80": "IP forwarding is off"}))
+    component.receive(HostReadiness(obstacles={"TCP 192.0.2.1:80": "IP forwarding is off"}, cannot_forward=True))
     assert start_of(component).standby.obstructed == waiting
-    component.receive(HostReadiness())
+    component.receive(HostReadiness(obstacles={"mark 1": "the rule that sets the mark 1 is missing"}))
     assert not start_of(component).standby.obstructed
