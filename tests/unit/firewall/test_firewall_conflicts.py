@@ -619,7 +619,7 @@ def test_routes_are_missing_only_if_a_takeover_would_not_add_them():
 
 def test_host_cannot_forward_only_without_forwarding_or_with_an_obstacle_for_every_service(iptables):
     head = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
-    head += "\nvirtual_server 10.0.0.9 81 {\nlb_kind DR\nreal_server 10.1.0.2 81 {\n}\n}"
+    head += "\nvirtual_server 10.0.0.9 81 {\nprotocol TCP\nlb_kind DR\nreal_server 10.1.0.2 81 {\n}\n}"
     configuration = configured(head=head)
 
     def evaluated():
