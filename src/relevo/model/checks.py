@@ -134,8 +134,6 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
     summary: ClassVar[str] = ""
     """The description in the keyword reference. If it is set, the type's block is generated from ``settings``."""
     settings: ClassVar[tuple[Setting, ...]] = ()
-    in_keepalived: ClassVar[bool] = False
-    """Whether keepalived has the generated block too."""
 
     timing: CheckTiming
     connect: Endpoint
@@ -323,7 +321,6 @@ class PingCheck(NetworkCheck, frozen=True, kw_only=True, tag="PING_CHECK"):
     transport = None
     probe = "ping"
     summary = "health check that passes if the server answers an ICMP echo request"
-    in_keepalived = True
 
     @property
     def attempt(self) -> str:

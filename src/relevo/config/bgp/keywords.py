@@ -29,7 +29,7 @@ from relevo.config.language.argument_types import (
     text,
 )
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.model.bgp import DEFAULT_CONTROL_PATHS, DIRECTORY, Bgp, BgpRoute, Community, RoutingDaemon
 
 MAX_PREPENDED: Final = 32
@@ -96,34 +96,29 @@ ANNOUNCE: Final = Keyword(
     "`symmetric`: declares that replies of NAT servers return through the same node; `community`, `med`, `prepend`: "
     "BGP attributes of the route",
     repeat=Repeat.JOIN,
-    since=RELEVO_ONLY,
 )
 DAEMON: Final = Keyword(
     "daemon",
     choice(tuple(RoutingDaemon), "a routing daemon"),
     "routing daemon that announces the routes to the BGP neighbours",
-    since=RELEVO_ONLY,
 )
 CONTROL: Final = Keyword(
     "control",
     text("a path"),
     "BIRD's control socket, FRR's socket directory, or for ExaBGP the socket that `relevo exabgp` uses",
     default_text="{}, {} or {}".format(*DEFAULT_CONTROL_PATHS.values()),
-    since=RELEVO_ONLY,
 )
 FILE: Final = Keyword(
     "file",
     text("a path"),
     "file to which the routes for BIRD are written; BIRD's configuration must `include` it",
     default=f"{DIRECTORY}/bird.conf",
-    since=RELEVO_ONLY,
 )
 DRAIN_TIME: Final = Keyword(
     "drain_time",
     seconds(0, 3600, "a time"),
     "time limit for draining at a stop or planned failover: the node first makes its routes less preferred, then withdraws them",
     target="drain_time_s",
-    since=RELEVO_ONLY,
 )
 
 NOTIFY: Final = Keyword(
@@ -131,7 +126,6 @@ NOTIFY: Final = Keyword(
     script(),
     "script to run when a route is announced or withdrawn; arguments: ROUTE, prefix, state, reason",
     default_text="none",
-    since=RELEVO_ONLY,
 )
 
 DIRECTORS: Final = Keyword(
@@ -140,7 +134,6 @@ DIRECTORS: Final = Keyword(
     "addresses of all nodes that announce the same prefixes, including this node; the nodes compare their virtual servers",
     repeat=Repeat.JOIN,
     default_text="none",
-    since=RELEVO_ONLY,
 )
 KEY: Final = Keyword(
     "key",
@@ -148,13 +141,11 @@ KEY: Final = Keyword(
     "file with the shared key that authenticates messages between the BGP nodes",
     target="key_file",
     default_text="none",
-    since=RELEVO_ONLY,
 )
 ANNOUNCE_DIFFERING: Final = Keyword(
     "announce_differing",
     flag(),
     "announce routes even if this node's virtual servers differ from those of the majority of nodes",
-    since=RELEVO_ONLY,
 )
 
 BGP: Final[Keyword[Any]] = Keyword(
@@ -162,5 +153,4 @@ BGP: Final[Keyword[Any]] = Keyword(
     in_braces(Block("bgp", (DAEMON, CONTROL, FILE, DRAIN_TIME, NOTIFY, ANNOUNCE, DIRECTORS, KEY, ANNOUNCE_DIFFERING), (Bgp,))),
     "routes that a routing daemon announces for this node, for active-active operation",
     repeat=Repeat.JOIN,
-    since=RELEVO_ONLY,
 )

@@ -22,7 +22,7 @@ import msgspec
 
 from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal, is_multicast
 from relevo.config.language.argument_types import MAX_UINT, Argument, absolute_path, choice, flag, integer, secret_file
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
+from relevo.config.language.registry import Keyword, Repeat, Role, old_spelling
 from relevo.config.text.diagnostics import Severity
 from relevo.model import PlaneTimeouts, SyncDaemon, Sysctl, sysctls
 from relevo.model.configuration import KERNEL_TIMEOUTS
@@ -103,7 +103,6 @@ SYNC_KEY: Final = Keyword(
     "lvs_sync_key",
     secret_file("key"),
     "file with the shared key that authenticates connection sync between Relevo nodes",
-    since=RELEVO_ONLY,
 )
 
 # -- timeouts, sysctls and tables ------------------------------------------------------------------------------------
@@ -180,7 +179,7 @@ def _connection_log(cursor: Cursor) -> ConnectionLog:
 
 
 PLANE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("data_plane", choice(("auto", "ipvs", "ebpf", "proxy", "memory"), "a data plane", any_case=True), "data plane that forwards the traffic; `ipvs`: the kernel's IPVS; `ebpf`: Relevo's eBPF programs; `proxy`: a user-space proxy; `memory`: forwards nothing, for tests; `auto`: chosen from the host's capabilities and the configuration", target="plane", since=RELEVO_ONLY),
+    Keyword("data_plane", choice(("auto", "ipvs", "ebpf", "proxy", "memory"), "a data plane", any_case=True), "data plane that forwards the traffic; `ipvs`: the kernel's IPVS; `ebpf`: Relevo's eBPF programs; `proxy`: a user-space proxy; `memory`: forwards nothing, for tests; `auto`: chosen from the host's capabilities and the configuration", target="plane"),
     SYNC_DAEMON,
     SYNC_KEY,
     Keyword(
@@ -189,17 +188,14 @@ PLANE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
         "timeout unchanged", merge=_merge_timeouts,
         default_text=f"the data plane's timeouts, {_format_timeouts(KERNEL_TIMEOUTS)} with IPVS",
     ),
-    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "IPVS sysctls to set, named without the prefix net.ipv4.vs", merge=_merge_sysctls, since=RELEVO_ONLY),
+    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "IPVS sysctls to set, named without the prefix net.ipv4.vs", merge=_merge_sysctls),
     Keyword("lvs_flush", flag(), "at startup, also remove other programs' services from the kernel's IPVS table"),
     Keyword("lvs_flush_on_stop", Argument(_flush_on_stop, "[VS]"), "at shutdown, also remove other programs' services from the IPVS table; `VS`: remove only Relevo's own"),
-    Keyword(
-        "lvs_flush_onstop", Argument(_flush_on_stop, "[VS]"), "old spelling of lvs_flush_on_stop", alias_of="lvs_flush_on_stop",
-        note="'lvs_flush_onstop' was renamed 'lvs_flush_on_stop' in keepalived 2.2.0",
-    ),
-    Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "number of connections for which the connection table of the ebpf data plane grows; it then has twice as many slots", since=RELEVO_ONLY),
-    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a hook mode", any_case=True), "attachment points of the ebpf data plane; `auto`: TC, and XDP where the driver supports it; `tc`: TC only; `xdp`: XDP also on software interfaces such as veth", since=RELEVO_ONLY),
-    Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "number of slots in the Maglev table (`lb_algo mh`) of the ebpf data plane", since=RELEVO_ONLY),
-    Keyword("connection_log", Argument(_connection_log, "journal|PATH [text|json]"), "log one line for each connection when it ends, to the daemon's log (`journal`) or to a file, as text (the default) or JSON; requires the proxy or ebpf data plane", since=RELEVO_ONLY),
-    Keyword("deny_file", absolute_path("the file"), "deny list: file of addresses and prefixes, one per line, whose packets to virtual servers are dropped; re-read on reload", since=RELEVO_ONLY),
-    Keyword("allow_file", absolute_path("the file"), "allow list: file of addresses and prefixes, one per line, that SYN flood protection always accepts; the longest matching prefix of the allow and deny lists wins", since=RELEVO_ONLY),
+    old_spelling("lvs_flush_onstop", Argument(_flush_on_stop, "[VS]"), of="lvs_flush_on_stop", renamed_in="2.2.0"),
+    Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "number of connections for which the connection table of the ebpf data plane grows; it then has twice as many slots"),
+    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a hook mode", any_case=True), "attachment points of the ebpf data plane; `auto`: TC, and XDP where the driver supports it; `tc`: TC only; `xdp`: XDP also on software interfaces such as veth"),
+    Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "number of slots in the Maglev table (`lb_algo mh`) of the ebpf data plane"),
+    Keyword("connection_log", Argument(_connection_log, "journal|PATH [text|json]"), "log one line for each connection when it ends, to the daemon's log (`journal`) or to a file, as text (the default) or JSON; requires the proxy or ebpf data plane"),
+    Keyword("deny_file", absolute_path("the file"), "deny list: file of addresses and prefixes, one per line, whose packets to virtual servers are dropped; re-read on reload"),
+    Keyword("allow_file", absolute_path("the file"), "allow list: file of addresses and prefixes, one per line, that SYN flood protection always accepts; the longest matching prefix of the allow and deny lists wins"),
 )  # fmt: skip

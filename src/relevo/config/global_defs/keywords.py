@@ -38,7 +38,7 @@ from relevo.config.language.argument_types import (
 )
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import GLOBALS as NO_EFFECT_KEYWORDS
-from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat, Role
+from relevo.config.language.registry import ASSEMBLED, Block, Keyword, Repeat, Role
 from relevo.config.routes.table_names import KEYWORDS as TABLE_NAME_KEYWORDS
 from relevo.config.services.group_persistence import GROUP_KEYWORDS
 from relevo.config.snmp.keywords import GLOBAL_KEYWORDS as SNMP_KEYWORDS
@@ -85,14 +85,12 @@ DIRECTORS: Final = Keyword(
     target=ASSEMBLED,
     repeat=Repeat.JOIN,
     default_text="none",
-    since=RELEVO_ONLY,
 )
 DIRECTORS_KEY: Final = Keyword(
     "directors_key",
     secret_file("key"),
     "file with the shared key that authenticates heartbeats and other messages between nodes",
     default_text="none",
-    since=RELEVO_ONLY,
 )
 SECONDARY_KEY: Final = Keyword(
     "secondary_key",
@@ -101,7 +99,6 @@ SECONDARY_KEY: Final = Keyword(
     "of `bgp`, but never signs with it",
     target="secondary_key_file",
     default_text="none",
-    since=RELEVO_ONLY,
 )
 HEARTBEAT_TIMEOUT: Final = Keyword(
     "heartbeat_timeout",
@@ -111,7 +108,6 @@ HEARTBEAT_TIMEOUT: Final = Keyword(
     target=ASSEMBLED,
     default_text="2.8 with the default timers of VRRP; 0.4, multiplied by an advert_int above 1, if connection sync makes a "
     "failover harmless",
-    since=RELEVO_ONLY,
 )
 WITNESS: Final = Keyword(
     "witness",
@@ -121,7 +117,6 @@ WITNESS: Final = Keyword(
     target=ASSEMBLED,
     repeat=Repeat.JOIN,
     default_text="the default gateway",
-    since=RELEVO_ONLY,
 )
 NO_QUORUM_POLICY: Final = Keyword(
     "no_quorum_policy",
@@ -130,7 +125,6 @@ NO_QUORUM_POLICY: Final = Keyword(
     "the risk of split brain; `yield`: it enters FAULT",
     target=ASSEMBLED,
     default_text="serve",
-    since=RELEVO_ONLY,
 )
 FENCE_SCRIPT: Final = Keyword(
     "fence_script",
@@ -139,7 +133,6 @@ FENCE_SCRIPT: Final = Keyword(
     "backup takes over only after it has succeeded",
     target=ASSEMBLED,
     default_text="none",
-    since=RELEVO_ONLY,
 )
 FENCE_TIMEOUT: Final = Keyword(
     "fence_timeout",
@@ -148,7 +141,6 @@ FENCE_TIMEOUT: Final = Keyword(
     "on all nodes",
     target="fence_timeout_s",
     default_text="script_timeout if that is above 0, otherwise 60",
-    since=RELEVO_ONLY,
 )
 SCRIPT_TIMEOUT: Final = Keyword(
     "script_timeout",
@@ -156,14 +148,12 @@ SCRIPT_TIMEOUT: Final = Keyword(
     "time after which a notify script is terminated; 0: a notify script may keep running, and raises no problem",
     target=ASSEMBLED,
     default_text="a script is not terminated, but raises a problem after 60 s",
-    since=RELEVO_ONLY,
 )
 EXTENSIONS: Final = Keyword(
     "extensions",
     boolean(),
     "`off`: change nothing on the host and send nothing that keepalived would not, unless a Relevo keyword in the file requests "
     "it; `relevo doctor` lists these effects",
-    since=RELEVO_ONLY,
 )
 GLOBAL_DEFS: Final = Block(
     "global_defs",

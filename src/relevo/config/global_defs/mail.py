@@ -33,7 +33,7 @@ from relevo.config.language.argument_types import (
     whole_seconds,
 )
 from relevo.config.language.block_values import Fields
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
+from relevo.config.language.registry import Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, Mail
 from relevo.model.configuration import is_url
@@ -141,10 +141,10 @@ MAIL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("smtp_server", Argument(_server, "HOST [PORT]", "", "1..65535"), "SMTP server for email alerts", target="server", default_text=f"port {SMTP_PORT}", role=Role.ENDPOINT),
     Keyword("smtp_helo_name", text("a name"), "name sent to the mail server in HELO or EHLO", target="helo_name", default_text="the host's fully qualified name", role=Role.NODE_NAME),
     Keyword("smtp_connect_timeout", whole_seconds(0, 4294, "a timeout", clamp_min=1), "timeout of each step of the SMTP session", target="connect_timeout_s"),
-    Keyword("smtp_security", choice(("none", "starttls", "tls"), "an encryption mode", any_case=True), "encryption of the SMTP connection; `none`: plain text; `starttls`: upgrade with STARTTLS; `tls`: TLS from the start; TLS verifies the certificate", target="security", default_text=f"with `smtp_user`, starttls, or tls on port {IMPLICIT_TLS_PORT}; otherwise {{}}", since=RELEVO_ONLY),
-    Keyword("smtp_user", text("a user"), "user name for SMTP authentication", target="user", since=RELEVO_ONLY),
-    Keyword("webhook", Argument(_webhook, "URL | file:PATH"), "URL to which every alert is posted as JSON, or a file that contains the URL; only one webhook is supported", default_text="none", merge=_last_webhook, since=RELEVO_ONLY),
-    Keyword("smtp_password", secret_file("password"), "file with the password for SMTP authentication", target="password_file", since=RELEVO_ONLY),
+    Keyword("smtp_security", choice(("none", "starttls", "tls"), "an encryption mode", any_case=True), "encryption of the SMTP connection; `none`: plain text; `starttls`: upgrade with STARTTLS; `tls`: TLS from the start; TLS verifies the certificate", target="security", default_text=f"with `smtp_user`, starttls, or tls on port {IMPLICIT_TLS_PORT}; otherwise {{}}"),
+    Keyword("smtp_user", text("a user"), "user name for SMTP authentication", target="user"),
+    Keyword("webhook", Argument(_webhook, "URL | file:PATH"), "URL to which every alert is posted as JSON, or a file that contains the URL; only one webhook is supported", default_text="none", merge=_last_webhook),
+    Keyword("smtp_password", secret_file("password"), "file with the password for SMTP authentication", target="password_file"),
     Keyword("smtp_alert", boolean(), "send email alerts for every block that has no `smtp_alert` of its own", default_text="{real_server.smtp_alert} for real servers"),
     Keyword("smtp_alert_vrrp", boolean(), "send email alerts for VRRP instances and sync groups that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),
     Keyword("smtp_alert_checker", boolean(), "send email alerts for virtual and real servers that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),

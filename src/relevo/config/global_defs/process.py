@@ -38,7 +38,7 @@ from relevo.config.language.argument_types import (
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import report_missing
 from relevo.config.language.no_effect_keywords import not_implemented
-from relevo.config.language.registry import Keyword
+from relevo.config.language.registry import Keyword, old_spelling
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.includes import FAILURES, INCLUDE_CHECK
 from relevo.config.trackers.bfd import BFD_INSTANCES
@@ -197,10 +197,7 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     *_worker_keywords("vrrp", "VRRP", "vrrp"),
     *_worker_keywords("checker", "balancer", "balancer"),
     Keyword("checker_rt_priority", _REALTIME, "real-time priority of the balancer process"),
-    Keyword(
-        "lvs_process_name", Argument(_process_name, "NAME"), "old spelling of checker_process_name", alias_of="checker_process_name",
-        note="'lvs_process_name' is the old spelling of 'checker_process_name'",
-    ),
+    old_spelling("lvs_process_name", Argument(_process_name, "NAME"), of="checker_process_name"),
     Keyword("bfd_priority", integer(-20, 19, "a nice value"), f"nice value of {_WITH_BFD}; the lower of this and `vrrp_priority` applies"),
     Keyword("bfd_rt_priority", _REALTIME, f"real-time priority of {_WITH_BFD}; the higher of this and `vrrp_rt_priority` applies"),
     Keyword("bfd_no_swap", flag(), f"lock the memory of {_WITH_BFD}"),

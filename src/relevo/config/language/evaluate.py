@@ -30,6 +30,11 @@ def in_braces(declared: Block) -> Argument[Fields]:
     return Argument(partial(read, declared), f"{declared.syntax} {{ … }}".strip(), takes_block=True, block=declared)
 
 
+def repeated_block(declared: Block, help_text: str, **options: Any) -> Keyword[Any]:
+    """The keyword that opens a block of the same name, each occurrence of which is a separate value."""
+    return Keyword(declared.name, in_braces(declared), help_text, repeat=Repeat.EACH, **options)
+
+
 def grammar_of(declared: Block | None) -> Grammar:
     """Return, recursively, which keywords of a block open blocks; ``declared`` is ``None`` for a list of free-form lines."""
     keyword_defs = () if declared is None else [each for each in declared.keywords if each.is_repairable]

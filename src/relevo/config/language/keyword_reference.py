@@ -11,9 +11,10 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.defaults import default_of, inheritors
-from relevo.config.language.keepalived_keywords import added_in
-from relevo.config.language.registry import BLOCKS, RELEVO_ONLY, Block, Keyword, Repeat, Role, SupportLevel
+from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, added_in
+from relevo.config.language.registry import BLOCKS, Block, Keyword, Repeat, Role, SupportLevel
 from relevo.config.root_block import ROOT
+from relevo.config.services.checkers import CHECK_TYPES
 
 REPEATED: Final = {
     (Repeat.FIRST, False): "; if repeated, the first occurrence applies",
@@ -79,12 +80,18 @@ def entry(block: Block, keyword: Keyword[Any]) -> Entry:
         limits=argument.limits,
         default=_default(block, keyword),
         since=added_in(block.name, keyword.name),
-        ours=keyword.since == RELEVO_ONLY,
+        ours=_is_extension(block, keyword),
         meaning=keyword.help + REPEATED.get((keyword.repeat, argument.takes_block), ""),
         instead=keyword.alias_of,
         standing=keyword.support,
         why=keyword.reason,
     )
+
+
+def _is_extension(block: Block, keyword: Keyword[Any]) -> bool:
+    """Whether a keyword is Relevo's own. Those that all check types share are keepalived's, even in a type that it lacks."""
+    is_new_check_type = block.name in CHECK_TYPES and block.name not in KEEPALIVED_KEYWORDS
+    return not keyword.alias_of and not added_in("TCP_CHECK" if is_new_check_type else block.name, keyword.name)
 
 
 def explain(word: str) -> list[Entry]:

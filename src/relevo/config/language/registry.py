@@ -10,7 +10,7 @@ and a ``keywords.py`` declares both words::
 
     PRIORITY = Keyword("priority", integer(1, 255, "a priority"), "the node with the highest priority becomes master")
     VRRP_INSTANCE = Block("vrrp_instance", (PRIORITY, …), (VrrpInstance,), header=read_name, syntax="NAME")
-    INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", repeat=Repeat.EACH)
+    INSTANCES = repeated_block(VRRP_INSTANCE, "a virtual router")
 
 Everything else is derived from these declarations. ``evaluate`` parses lines into values, ``block_values`` picks the value that
 applies, and the reference page, ``relevo explain``, completion and "did you mean" are generated from them. To add a keyword,
@@ -32,8 +32,6 @@ from relevo.config.text.mask_secrets import is_secret
 
 T = TypeVar("T")
 
-RELEVO_ONLY: Final = "Relevo"
-"""``since`` of a keyword that keepalived does not have."""
 ASSEMBLED: Final = "assembled"
 """``target`` of a keyword that the model builder must read itself, although the model has a field of the same name."""
 BLOCKS: Final[dict[str, Block]] = {}
@@ -103,8 +101,6 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """The keyword for which this is a deprecated name or a known misspelling."""
     note: str = ""
     """A warning that is reported for every use of the keyword."""
-    since: str = ""
-    """``RELEVO_ONLY`` for a keyword that keepalived does not have."""
     prerequisite: tuple[str, str] | None = None
     """A keyword that must come earlier in the block, and its value (empty for any): keepalived reads from top to bottom."""
     merge: Callable[[T, T, Cursor], T] | None = None
@@ -186,3 +182,9 @@ class Block(msgspec.Struct, frozen=True, eq=False):
         """Return the model that receives a keyword's value; ``None`` if the model builder reads the value itself."""
         name = keyword.target or keyword.name
         return next((model for model in self.models if name in model.__struct_fields__), None)
+
+
+def old_spelling(name: str, argument: Argument[T], *, of: str, renamed_in: str = "", repeat: Repeat = Repeat.LAST) -> Keyword[T]:
+    """Declare a deprecated name of the keyword ``of``. ``renamed_in`` is the keepalived release that replaced it."""
+    note = f"'{name}' was renamed '{of}' in keepalived {renamed_in}" if renamed_in else f"'{name}' is the old spelling of '{of}'"
+    return Keyword(name, argument, f"old spelling of {of}", alias_of=of, note=note, repeat=repeat)

@@ -32,8 +32,9 @@ from relevo.config.language.argument_types import (
     seconds,
 )
 from relevo.config.language.block_values import Fields
+from relevo.config.language.evaluate import repeated_block
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Role
+from relevo.config.language.registry import Block, Keyword, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.script_command import unescape
 from relevo.model import Check, Endpoint
@@ -115,7 +116,6 @@ RISE: Final = Keyword(
     integer(1, MAX_UINT, "a count", lenient=False),
     "number of consecutive passed health checks after which a failed server returns to service",
     inherits=from_server("rise"),
-    since=RELEVO_ONLY,
 )
 
 
@@ -184,16 +184,15 @@ def verifies(fields: Fields) -> bool:
     return bool(fields.get("verify", has_ca or fields.effective(fields.block.table["verify"])))
 
 
+Builder = Callable[[Fields, CommonSettings], Check | list[Check] | None]
+"""Builds the checks of a block. It returns ``None`` for a block that it has reported as unusable."""
+
+
 class CheckType(msgspec.Struct, frozen=True):
-    name: str
-    help: str
     block: Block
-    build: Callable[[Fields, CommonSettings], Check | list[Check] | None]
-    """Builds the checks of a block. It returns ``None`` for a block that it has reported as unusable."""
-    over_network: bool = True
-    """Whether the check connects to an endpoint."""
-    since: str = ""
-    copyable: bool = False
+    help: str
+    build: Builder
+    copyable: bool
     """Whether checks with the same settings differ only in their endpoint, so that they can be built by copying."""
 
 
@@ -201,8 +200,13 @@ CHECK_TYPES: Final[dict[str, CheckType]] = {}
 """The check types by keyword, in registration order."""
 
 
-def register(kind: CheckType) -> None:
-    CHECK_TYPES[kind.name] = kind
+def register(block: Block, help_text: str, build: Builder, *, copyable: bool = False) -> None:
+    CHECK_TYPES[block.name] = CheckType(block, help_text, build, copyable)
+
+
+def check_keywords(help_text: str = "", **options: Any) -> list[Keyword[Any]]:
+    """Declare a keyword for each check type, by default with the type's own description."""
+    return [repeated_block(kind.block, help_text or kind.help, sets=CHECKS, **options) for _, kind in sorted(CHECK_TYPES.items())]
 
 
 # -- the checks of a server -------------------------------------------------------------------------------------------
@@ -236,13 +240,13 @@ def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | l
     kind = CHECK_TYPES[fields.block.name]
     # Within the same outer blocks, checks with the same settings differ only in their server, so the first one is copied.
     cache = fields.enclosing.check_cache
-    settings = (kind.name, *fields.items()) if kind.copyable and declared.port else None
+    settings = (kind.block.name, *fields.items()) if kind.copyable and declared.port else None
     original: Check | None = cache.get(settings)
     if original is not None:
         return replace(original, connect=Endpoint(declared.address, fields.get(CONNECT_PORT.key, declared.port)))
     connect, bind = declared, None
-    if kind.over_network:
-        connect = connect_to(fields, kind.name, declared, inherited_port)
+    if CONNECT_IP.key in kind.block.table:
+        connect = connect_to(fields, kind.block.name, declared, inherited_port)
         bind = bind_to(fields, connect)
     if fields.get(LOG_ALL.key) is False and fields.enclosing.value(LOG_ALL.sources, False):
         message = "Relevo honours log_all_failures off; keepalived still logs every failure if checker_log_all_failures is set"

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
+from relevo.config.language.registry import Keyword, Repeat
 from relevo.model import Endpoint, Script
 from relevo.model.configuration import is_url
 from relevo.model.discovery import Source, SourceKind
@@ -96,5 +96,4 @@ DISCOVER: Final = Keyword(
     "query",
     repeat=Repeat.JOIN,
     default_text="none",
-    since=RELEVO_ONLY,
 )

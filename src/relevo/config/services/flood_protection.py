@@ -20,7 +20,7 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import MAX_UINT, Argument
 from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
-from relevo.config.language.registry import RELEVO_ONLY, Keyword
+from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import FloodProtectionSettings, Protocol
 
@@ -74,7 +74,6 @@ SYN_CHALLENGE: Final[Keyword[int | None]] = Keyword(
     "always; `above N`: while unverified clients send more than N SYNs per second; `off`: never",
     target="syn_challenge",
     default_text="off",
-    since=RELEVO_ONLY,
 )
 SRC_CONN_RATE: Final[Keyword[ConnectionRate]] = Keyword(
     "src_conn_rate",
@@ -82,7 +81,6 @@ SRC_CONN_RATE: Final[Keyword[ConnectionRate]] = Keyword(
     "limit on new connections per second from each source (ebpf data plane); `burst`: connections allowed at once; without a value "
     f"{DEFAULT_CONN_RATE} burst {DEFAULT_CONN_LIMIT}, which suits an office behind one address",
     default_text="no limit",
-    since=RELEVO_ONLY,
 )
 SRC_CONN_CUR: Final[Keyword[int]] = Keyword(
     "src_conn_cur",
@@ -90,14 +88,12 @@ SRC_CONN_CUR: Final[Keyword[int]] = Keyword(
     f"limit on open connections of each source (ebpf data plane); without a value {DEFAULT_CONN_LIMIT}, which suits an "
     "office behind one address",
     default_text="no limit",
-    since=RELEVO_ONLY,
 )
 SRC_IPMASK: Final[Keyword[tuple[int, int]]] = Keyword(
     "src_ipmask",
     Argument(_ipmask, "N [N]", "bits", "1..32 1..64", format=lambda lengths: " ".join(map(str, lengths))),
     "IPv4 and IPv6 prefix lengths that define one source for `src_conn_rate` and `src_conn_cur`",
     default=DEFAULT_PREFIXES,
-    since=RELEVO_ONLY,
 )
 FLOOD_PROTECTION_KEYWORDS: Final = (SYN_CHALLENGE, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)
 _KEYS: Final = frozenset(keyword_def.key for keyword_def in FLOOD_PROTECTION_KEYWORDS)

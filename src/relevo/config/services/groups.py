@@ -29,7 +29,7 @@ import msgspec
 from relevo.config.language.argument_cursor import Cursor, Rejected
 from relevo.config.language.argument_types import Located, entries, listing
 from relevo.config.language.block_values import Fields
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
+from relevo.config.language.registry import Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.port_ranges import KeyIndex
@@ -218,6 +218,5 @@ LOCAL_GROUPS: Final[Keyword[Any]] = Keyword(
     _LOCAL_GROUP,
     "named list of source addresses for FULLNAT, selected with `laddr_group_name`",
     repeat=Repeat.EACH,
-    since=RELEVO_ONLY,
     role=Role.OWN_ADDRESSES,
 )

@@ -10,7 +10,6 @@ A whole check in ``virtual_server`` applies to the servers that have no check.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
@@ -27,11 +26,11 @@ from relevo.config.language.argument_types import (
     words_for,
 )
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces
+from relevo.config.language.evaluate import in_braces, repeated_block
 from relevo.config.language.no_effect_keywords import SERVICE_KEYWORDS
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat, Role
-from relevo.config.services.checkers import CHECK_TYPES
-from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP, RISE
+from relevo.config.language.registry import Block, Keyword, Repeat, Role
+from relevo.config.services.checkers import check_keywords
+from relevo.config.services.checks import CONNECT_TIMEOUT, DELAY, DELAY_LOOP, RISE
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.flood_protection import FLOOD_PROTECTION_KEYWORDS
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
@@ -117,7 +116,6 @@ SERVER_NAME: Final = Keyword(
     "name that is shown beside the real server's address, and that commands accept in its place; a host may have the same "
     "name in several virtual servers",
     target="display_name",
-    since=RELEVO_ONLY,
 )
 WEIGHT: Final[Keyword[int]] = _inherited(
     "weight",
@@ -146,15 +144,7 @@ SLOW_START: Final = _inherited(
     "time over which the weight of this real server ramps up when it enters service",
     target="slow_start_s",
     default_text="off",
-    since=RELEVO_ONLY,
 )
-
-
-def _check_keywords(**changes: Any) -> Iterator[Keyword[Any]]:
-    """Declare a keyword for each check type."""
-    for name, kind in sorted(CHECK_TYPES.items()):
-        options: dict[str, Any] = {"help": kind.help, "since": kind.since} | changes
-        yield Keyword(name, in_braces(kind.block), sets=CHECKS, repeat=Repeat.EACH, **options)
 
 
 REAL_SERVER: Final = Block(
@@ -169,11 +159,11 @@ REAL_SERVER: Final = Block(
         _inherited("alpha", boolean(), "keep the real server out of service at startup until its checks have passed"),
         _inherited("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
         _inherited("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),
-        _inherited("rise", RISE.argument, RISE.help, since=RELEVO_ONLY),
+        _inherited("rise", RISE.argument, RISE.help),
         _inherited("warmup", DELAY, "maximum random delay before the first health check"),
         _inherited("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails"),
         _inherited("delay_loop", DELAY_LOOP, "interval between health checks"),
-        _inherited("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to this server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=RELEVO_ONLY),
+        _inherited("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to this server (proxy data plane); `v1`: text; `v2`: binary; `off`: none"),
         Keyword("smtp_alert", boolean(), "send an email when the real server goes up or down", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
         SLOW_START,
         UTHRESHOLD,
@@ -181,7 +171,7 @@ REAL_SERVER: Final = Block(
         Keyword("notify_up", script(), "script to run when the real server comes up", repeat=Repeat.FIRST),
         Keyword("notify_down", script(), "script to run when the real server goes down", repeat=Repeat.FIRST),
         SNMP_NAME,
-        *_check_keywords(),
+        *check_keywords(),
     ),
     models=(RealServer,),
     header=_server_header,
@@ -281,7 +271,6 @@ SERVICE_NAME: Final = Keyword(
     _NAME,
     "unique name that is shown beside the virtual server's address, and that commands accept in its place",
     target="display_name",
-    since=RELEVO_ONLY,
 )
 SCHEDULER: Final = Keyword(
     "lb_algo",
@@ -317,7 +306,6 @@ LOCAL_GROUP: Final = Keyword(
     text("the name of a local_address_group"),
     "local_address_group that supplies the source addresses for FULLNAT",
     default_text="the node's own address",
-    since=RELEVO_ONLY,
 )
 QUORUM: Final = Keyword(
     "quorum", Argument(_quorum, "N", "", "1..2³²-1"), "total weight of live real servers that the service needs to be up"
@@ -338,21 +326,18 @@ PASSIVE_CHECK: Final = Keyword(
     "passive_check",
     boolean(),
     "run the health checks of a real server at once when TCP handshakes with it fail, at most once in five seconds; `extensions off` changes the default to off",
-    since=RELEVO_ONLY,
 )
 RESET_CONNECTIONS: Final = Keyword(
     "reset_connections",
     boolean(),
     "reset both ends of the TCP connections of a server that fails or is removed, and the clients of connections that are lost in a reboot, a failover or an idle timeout, so that waiting clients reconnect",
     default_text="off, except that a database check, `single_writer` or `backup_real_server` resets the connections of a failed server",
-    since=RELEVO_ONLY,
 )
 MAX_UNAVAILABLE: Final = Keyword(
     "max_unavailable",
     PERCENT,
     "maximum share of the real servers that failed checks may take out of service; further failed servers stay in service",
     default_text="100%",
-    since=RELEVO_ONLY,
 )
 MAX_LEAVING: Final = Keyword(
     "max_leaving",
@@ -360,13 +345,10 @@ MAX_LEAVING: Final = Keyword(
     "maximum share of the discovered servers that a source may remove within five minutes, in one answer or in several; "
     "a larger removal is held back for at least five minutes",
     default_text="{}; 100% if all sources are `kubernetes`",
-    since=RELEVO_ONLY,
 )
-REAL_SERVERS: Final[Keyword[Any]] = Keyword(
-    "real_server",
-    in_braces(REAL_SERVER),
+REAL_SERVERS: Final = repeated_block(
+    REAL_SERVER,
     "backend server of the virtual server; with `*` as the address, the template for all servers that `discover` finds",
-    repeat=Repeat.EACH,
     role=Role.ENDPOINT,
 )
 BACKUP_SERVERS: Final[Keyword[Any]] = Keyword(
@@ -376,18 +358,16 @@ BACKUP_SERVERS: Final[Keyword[Any]] = Keyword(
     "`real_server`",
     repeat=Repeat.EACH,
     sets=REAL_SERVERS.name,
-    since=RELEVO_ONLY,
 )
 FAILOVER_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("failover_threshold", integer(1, 100, "a percentage"), "percentage of the primary servers, by count, that must have failed for the backup servers to replace them", since=RELEVO_ONLY),
-    Keyword("failover_up", script(), "script to run when the backup servers take over", repeat=Repeat.FIRST, since=RELEVO_ONLY),
-    Keyword("failover_down", script(), "script to run when the backup servers are no longer used", repeat=Repeat.FIRST, since=RELEVO_ONLY),
+    Keyword("failover_threshold", integer(1, 100, "a percentage"), "percentage of the primary servers, by count, that must have failed for the backup servers to replace them"),
+    Keyword("failover_up", script(), "script to run when the backup servers take over", repeat=Repeat.FIRST),
+    Keyword("failover_down", script(), "script to run when the backup servers are no longer used", repeat=Repeat.FIRST),
 )  # fmt: skip
 SINGLE_WRITER: Final = Keyword(
     "single_writer",
     flag(),
     "expect exactly one real server to pass its checks, such as the primary of a database, and never send connections to two",
-    since=RELEVO_ONLY,
 )
 SCHEDULER_FLAGS: Final = tuple(map(_scheduler_flag, _SCHEDULER_FLAGS))
 
@@ -400,7 +380,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     *SCHEDULER_FLAGS,
     PROTOCOL,
     ONE_PACKET,
-    Keyword("refuse_with", words_for({"icmp": False, "reset": True}, "a rejection method"), "response to a client when no server is available; `icmp`: an ICMP error; `reset`: a TCP reset", target="refuses_by_reset", since=RELEVO_ONLY),
+    Keyword("refuse_with", words_for({"icmp": False, "reset": True}, "a rejection method"), "response to a client when no server is available; `icmp`: an ICMP error; `reset`: a TCP reset", target="refuses_by_reset"),
     *FLOOD_PROTECTION_KEYWORDS,
     IP_FAMILY,
     LOCAL_GROUP,
@@ -410,14 +390,14 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s", role=Role.INTERVAL),
     Keyword("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
     Keyword("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),
-    Keyword("rise", RISE.argument, RISE.help, since=RELEVO_ONLY),
+    Keyword("rise", RISE.argument, RISE.help),
     Keyword("warmup", DELAY, "maximum random delay before the first health check", role=Role.INTERVAL),
     Keyword("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails", default=5.0),
     Keyword("virtualhost", host_name("a host name"), "Host header of the HTTP_GET and SSL_GET checks of all real servers"),
     Keyword("alpha", flag(), "keep the real servers out of service at startup until their checks have passed"),
     Keyword("inhibit_on_failure", flag(), "when a health check fails, set the server's weight to 0 instead of removing it, so that it keeps its connections"),
     Keyword("weight", integer(1, MAX_WEIGHT, "a weight"), "default weight of the real servers"),
-    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to the real servers, but not the sorry server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=RELEVO_ONLY),
+    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to the real servers, but not the sorry server (proxy data plane); `v1`: text; `v2`: binary; `off`: none"),
     Keyword("smtp_alert", boolean(), "send an email when the service gains or loses quorum", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
     Keyword("omega", flag(), "run the notify_down and quorum_down scripts at shutdown"),
     QUORUM,
@@ -428,19 +408,19 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     Keyword("sorry_server_inhibit", flag(), "while the service has quorum, keep the sorry server at weight 0 instead of removing it", prerequisite=("sorry_server", "")),
     SORRY_METHOD,
     HA_SUSPEND,
-    Keyword("slow_start", DELAY, "time over which the weight of a real server ramps up when it enters service", since=RELEVO_ONLY),
+    Keyword("slow_start", DELAY, "time over which the weight of a real server ramps up when it enters service"),
     PASSIVE_CHECK,
     RESET_CONNECTIONS,
     MAX_UNAVAILABLE,
     DISCOVER,
     MAX_LEAVING,
-    Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result", since=RELEVO_ONLY),
-    Keyword("separate_ports", flag(), "make each port of a port range a separate service on the ebpf data plane, with its own scheduling, persistence, limits and counters", since=RELEVO_ONLY),
+    Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result"),
+    Keyword("separate_ports", flag(), "make each port of a port range a separate service on the ebpf data plane, with its own scheduling, persistence, limits and counters"),
     SNMP_NAME,
     SINGLE_WRITER,
     REAL_SERVERS,
     BACKUP_SERVERS,
-    *_check_keywords(help="health check of each server that has none of its own; such a server needs no braces", since=RELEVO_ONLY, is_repairable=False),
+    *check_keywords("health check of each server that has none of its own; such a server needs no braces", is_repairable=False),
     *FAILOVER_KEYWORDS,
     *SERVICE_KEYWORDS,
 )  # fmt: skip
@@ -454,10 +434,8 @@ VIRTUAL_SERVER: Final = Block(
 )
 
 
-SERVICES: Final[Keyword[Any]] = Keyword(
-    "virtual_server",
-    in_braces(VIRTUAL_SERVER),
+SERVICES: Final = repeated_block(
+    VIRTUAL_SERVER,
     "load-balanced service: an address and port, firewall mark or group, with its real servers",
-    repeat=Repeat.EACH,
     role=Role.ENDPOINT,
 )

@@ -16,15 +16,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, address, boolean, flag, format_value, integer
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces, read_name
-from relevo.config.language.registry import Block, Keyword, Repeat, Role
+from relevo.config.language.evaluate import read_name, repeated_block
+from relevo.config.language.registry import Block, Keyword, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight, weight_help
 from relevo.model.bfd import BfdSession
@@ -109,11 +109,8 @@ BFD_INSTANCE: Final = Block(
     header=read_name,
     syntax="NAME",
 )
-BFD_INSTANCES: Final[Keyword[Any]] = Keyword(
-    "bfd_instance",
-    in_braces(BFD_INSTANCE),
-    "BFD (Bidirectional Forwarding Detection) session with a neighbour, for `track_bfd` and BFD_CHECK",
-    repeat=Repeat.EACH,
+BFD_INSTANCES: Final = repeated_block(
+    BFD_INSTANCE, "BFD (Bidirectional Forwarding Detection) session with a neighbour, for `track_bfd` and BFD_CHECK"
 )
 
 

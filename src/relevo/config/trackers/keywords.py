@@ -21,8 +21,8 @@ import msgspec
 
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, flag, integer, seconds, text
-from relevo.config.language.evaluate import in_braces, read_name
-from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.language.evaluate import in_braces, read_name, repeated_block
+from relevo.config.language.registry import Block, Keyword, Repeat, old_spelling
 from relevo.config.text.diagnostics import Severity
 from relevo.model import ParameterMatch, TrackFile, TrackProcess
 from relevo.model.trackers import MAX_QUORUM
@@ -106,19 +106,11 @@ INIT_FILE: Final = Keyword(
     "number to write to the tracked file at startup if the file is missing; `overwrite`: also if it exists",
 )
 TRACK_FILE: Final = Block("track_file", (FILE, FILE_WEIGHT, INIT_FILE), (TrackFile,), header=read_name, syntax="NAME")
-TRACKED_FILES: Final[Keyword[Any]] = Keyword(
-    "track_file",
-    in_braces(TRACK_FILE),
-    "file with a number that changes a VRRP priority (`track_file`) or a real server's weight (FILE_CHECK)",
-    repeat=Repeat.EACH,
+TRACKED_FILES: Final = repeated_block(
+    TRACK_FILE, "file with a number that changes a VRRP priority (`track_file`) or a real server's weight (FILE_CHECK)"
 )
-OLD_TRACKED_FILES: Final[Keyword[Any]] = Keyword(
-    "vrrp_track_file",
-    in_braces(TRACK_FILE),
-    "old spelling of track_file",
-    repeat=Repeat.EACH,
-    alias_of="track_file",
-    note="'vrrp_track_file' was renamed 'track_file' in keepalived 2.1.0",
+OLD_TRACKED_FILES: Final[Keyword[Any]] = old_spelling(
+    "vrrp_track_file", in_braces(TRACK_FILE), of="track_file", renamed_in="2.1.0", repeat=Repeat.EACH
 )
 
 # -- vrrp_track_process ----------------------------------------------------------------------------------------------
@@ -199,9 +191,4 @@ TRACK_PROCESS: Final = Block(
     header=read_name,
     syntax="NAME",
 )
-TRACKED_PROCESSES: Final[Keyword[Any]] = Keyword(
-    "vrrp_track_process",
-    in_braces(TRACK_PROCESS),
-    "processes whose presence instances track with `track_process`",
-    repeat=Repeat.EACH,
-)
+TRACKED_PROCESSES: Final = repeated_block(TRACK_PROCESS, "processes whose presence instances track with `track_process`")

@@ -21,17 +21,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, flag, integer, script, user, words_for
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces, read_name
+from relevo.config.language.evaluate import read_name, repeated_block
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
-from relevo.config.services.checkers import CHECK_TYPES, misc
+from relevo.config.language.registry import Block, Keyword
+from relevo.config.services.checkers import check_keywords, misc
 from relevo.config.services.checks import CHECKS, CONNECT_IP, checks, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight, weight_help
@@ -102,18 +102,13 @@ PASSES_ON: Final = Keyword(
     "`all_nodes`: a service on every node; a failure moves the VIPs only to a node on which it works; "
     "`one_node`: a role; a failure is normal, and keeps the VIPs away from this node",
     default_text="`weight` determines the effect of a failure",
-    since=RELEVO_ONLY,
 )
 USER: Final = Keyword("user", user(), "user and group that the tracker script runs as", default_text="the value of `script_user`")
-_CHECK_HELP: Final = "health check to run instead of `script`; its default target is the loopback address"
 VRRP_SCRIPT: Final = Block(
     "vrrp_script",
     (
         SCRIPT,
-        *(
-            Keyword(name, in_braces(kind.block), _CHECK_HELP, sets=CHECKS, repeat=Repeat.EACH, since=RELEVO_ONLY)
-            for name, kind in sorted(CHECK_TYPES.items())
-        ),
+        *check_keywords("health check to run instead of `script`; its default target is the loopback address"),
         INTERVAL,
         TIMEOUT,
         PASSES_ON,
@@ -133,11 +128,8 @@ VRRP_SCRIPT: Final = Block(
     header=read_name,
     syntax="NAME",
 )
-SCRIPTS: Final[Keyword[Any]] = Keyword(
-    "vrrp_script",
-    in_braces(VRRP_SCRIPT),
-    "command or health check that runs periodically, and whose result instances track with `track_script`",
-    repeat=Repeat.EACH,
+SCRIPTS: Final = repeated_block(
+    VRRP_SCRIPT, "command or health check that runs periodically, and whose result instances track with `track_script`"
 )
 
 # -- the model -------------------------------------------------------------------------------------------------------

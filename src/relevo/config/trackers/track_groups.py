@@ -15,11 +15,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Any, Final
+from typing import Final
 
 from relevo.config.language.argument_types import word_list
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces, name_of, read_name
+from relevo.config.language.evaluate import name_of, read_name, repeated_block
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
 from relevo.config.text.diagnostics import Severity
@@ -29,11 +29,9 @@ from relevo.config.vrrp.addresses import STATIC_ADDRESSES
 from relevo.model import Tracked, TrackerKind
 
 MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "VRRP instances of the track group", repeat=Repeat.JOIN)
-TRACK_GROUPS: Final[Keyword[Any]] = Keyword(
-    "track_group",
-    in_braces(Block("track_group", (MEMBERS,), header=read_name, syntax="NAME")),
+TRACK_GROUPS: Final = repeated_block(
+    Block("track_group", (MEMBERS,), header=read_name, syntax="NAME"),
     "VRRP instances that track the interface of each static address, route or rule with the option `track_group NAME`",
-    repeat=Repeat.EACH,
 )
 
 

@@ -29,7 +29,7 @@ import msgspec
 from relevo.config.language.argument_cursor import Cursor, Rejected, canonical_address
 from relevo.config.language.argument_types import Argument, Located, listing, valid_entries
 from relevo.config.language.block_values import Fields
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
+from relevo.config.language.registry import Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.parse_tree import Statement
 from relevo.config.trackers.bfd import FOR_VRRP, is_available
@@ -139,7 +139,6 @@ TRACKS: Final[dict[TrackerKind, Keyword[Any]]] = {
         _references("a virtual server", syntax="ADDRESS PORT|fwmark N|group NAME", read_name=_service),
         "virtual servers to track: loss of quorum causes FAULT or, with a weight, changes the priority",
         repeat=Repeat.JOIN,
-        since=RELEVO_ONLY,
     ),
 }
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 from relevo.config.language.argument_types import script, seconds
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword
+from relevo.config.language.registry import ASSEMBLED, Block, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model.vrrp import AddressProvider
 
@@ -24,35 +24,30 @@ ATTACH: Final = Keyword(
     script(),
     "command that asks the provider to route the VIPs to this node; it may be repeated",
     default_text="none (required)",
-    since=RELEVO_ONLY,
 )
 CHECK: Final = Keyword(
     "check_script",
     script(),
     "command that exits with 0 if the provider routes the VIPs to this node, with 1 if not, and otherwise if that is unknown",
     default_text="none (required)",
-    since=RELEVO_ONLY,
 )
 INTERVAL: Final = Keyword(
     "interval",
     seconds(1, 86_400, "an interval"),
     "interval between two checks of the master, and longest delay of a retry",
     target="interval_s",
-    since=RELEVO_ONLY,
 )
 TIMEOUT: Final = Keyword(
     "timeout",
     seconds(1, 3600, "a timeout"),
     "time after which either command is terminated",
     target="timeout_s",
-    since=RELEVO_ONLY,
 )
 ADDRESS_PROVIDER: Final[Keyword[Any]] = Keyword(
     "address_provider",
     in_braces(Block("address_provider", (ATTACH, CHECK, INTERVAL, TIMEOUT), (AddressProvider,))),
     "commands with which the master attaches the VIPs at a cloud or hosting provider, and verifies that",
     target=ASSEMBLED,
-    since=RELEVO_ONLY,
 )
 
 

@@ -30,7 +30,7 @@ from relevo.config.language.argument_types import (
     seconds,
 )
 from relevo.config.language.no_effect_keywords import no_effect
-from relevo.config.language.registry import Keyword, Repeat
+from relevo.config.language.registry import Keyword, Repeat, old_spelling
 from relevo.config.text.diagnostics import Severity
 from relevo.config.vrrp.accept_mode import GLOBAL_KEYWORDS as ACCEPT_DEFAULTS
 from relevo.config.vrrp.accept_mode import INSTANCE_KEYWORDS as ACCEPT_KEYWORDS
@@ -99,10 +99,7 @@ INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("track_src_ip", flag(), "enter FAULT when the source address of the adverts is missing; always enabled for a backup with unicast or IPv6"),
     Keyword("promote_secondaries", flag(), "set the interface's promote_secondaries sysctl, so that removing a subnet's primary address keeps its other addresses"),
     Keyword("timer_expired_backup", _STALL, "become backup after the master has stalled for longer than the backups wait for adverts", target="backup_after_stall"),
-    Keyword(
-        "thread_timer_expired", _STALL, "old spelling of timer_expired_backup", alias_of="timer_expired_backup",
-        note="'thread_timer_expired' is the old spelling of 'timer_expired_backup'",
-    ),
+    old_spelling("thread_timer_expired", _STALL, of="timer_expired_backup"),
     Keyword("old_unicast_checksum", Argument(_old_checksum, "[never]"), "compute the checksum of unicast adverts as keepalived did before 1.3.7; `never`: do not"),
     VRF,
 )  # fmt: skip

@@ -24,7 +24,7 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, boolean, flag_or_off, integer, multicast
 from relevo.config.language.defaults import defaults_of
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
+from relevo.config.language.registry import Keyword, Repeat
 from relevo.model import VrrpInstance, VrrpTransport
 
 
@@ -48,7 +48,7 @@ GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_version", _VERSION, "default VRRP version of the instances"),
     GROUP4,
     GROUP6,
-    Keyword("vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and `unicast_peer`", since=RELEVO_ONLY),
+    Keyword("vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and `unicast_peer`"),
     Keyword("vrrp_down_timer_adverts", _DOWN_TIMER_ADVERTS, "number of missed adverts after which a backup takes over"),
     Keyword("vrrp_lower_prio_no_advert", boolean(), "as master, send no immediate advert in reply to an advert with a lower priority"),
     Keyword("vrrp_higher_prio_send_advert", boolean(), "as master, send a final advert before stepping down for a higher priority"),
@@ -65,7 +65,7 @@ VERSION: Final = Keyword(
 )
 TRANSPORT: Final = Keyword(
     "vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and "
-    "`unicast_peer`", target="transport", inherits=("global_defs.vrrp_transport",), since=RELEVO_ONLY
+    "`unicast_peer`", target="transport", inherits=("global_defs.vrrp_transport",)
 )  # fmt: skip
 INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     VERSION,

@@ -41,8 +41,8 @@ from relevo.config.language.argument_types import (
     whole_seconds,
 )
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.language.evaluate import repeated_block
+from relevo.config.language.registry import Block, Keyword, Repeat, old_spelling
 from relevo.config.text.diagnostics import Severity
 from relevo.model import GarpPace, GarpPolicy
 
@@ -88,10 +88,7 @@ GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_gna_interval", _PAUSE, "shortest interval between two unsolicited neighbour advertisements or IPv6 probes on one interface", target="gna_interval_s"),
     MIN_GARP,
     Keyword("vrrp_garp_extra_if", _EXTRA_IF_INTERVAL, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts"),
-    Keyword(
-        "vrrp_vmac_garp_intvl", _EXTRA_IF_INTERVAL, "old spelling of vrrp_garp_extra_if", alias_of="vrrp_garp_extra_if",
-        note="'vrrp_vmac_garp_intvl' is the old spelling of 'vrrp_garp_extra_if'",
-    ),
+    old_spelling("vrrp_vmac_garp_intvl", _EXTRA_IF_INTERVAL, of="vrrp_garp_extra_if"),
 )  # fmt: skip
 
 # -- vrrp_instance ---------------------------------------------------------------------------------------------------
@@ -114,10 +111,7 @@ INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
         "garp_extra_if", _EXTRA_IF_INTERVAL, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts", target="elsewhere_s",
         inherits=("global_defs.vrrp_garp_extra_if",), default_text="never",
     ),
-    Keyword(
-        "vmac_garp_intvl", _EXTRA_IF_INTERVAL, "old spelling of garp_extra_if", alias_of="garp_extra_if",
-        note="'vmac_garp_intvl' is the old spelling of 'garp_extra_if'",
-    ),
+    old_spelling("vmac_garp_intvl", _EXTRA_IF_INTERVAL, of="garp_extra_if"),
 )  # fmt: skip
 
 # -- garp_group ------------------------------------------------------------------------------------------------------
@@ -157,11 +151,8 @@ GARP_GROUP: Final = Block(
     ),
     (GarpPolicy,),
 )  # fmt: skip
-GARP_GROUPS: Final[Keyword[Any]] = Keyword(
-    "garp_group",
-    in_braces(GARP_GROUP),
-    "rate limits for gratuitous ARP and neighbour advertisements on specific interfaces",
-    repeat=Repeat.EACH,
+GARP_GROUPS: Final = repeated_block(
+    GARP_GROUP, "rate limits for gratuitous ARP and neighbour advertisements on specific interfaces"
 )
 
 # -- the model ---------------------------------------------------------------------------------------------------------

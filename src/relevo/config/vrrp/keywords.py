@@ -27,9 +27,9 @@ from relevo.config.language.argument_types import (
     valid_entries,
 )
 from relevo.config.language.defaults import defaults_of
-from relevo.config.language.evaluate import in_braces, read_single_word_name
+from relevo.config.language.evaluate import read_single_word_name, repeated_block
 from relevo.config.language.no_effect_keywords import INSTANCE_KEYWORDS
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat, Role
+from relevo.config.language.registry import Block, Keyword, Repeat, Role
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.track_lists import TRACKS
@@ -173,9 +173,7 @@ EXCLUDED: Final = Keyword(
     "virtual IP addresses (VIPs) that the master holds but does not list in its adverts",
     repeat=Repeat.JOIN,
 )
-DUAL_STACK: Final = Keyword(
-    "dual_stack", flag(), "allow both IPv4 and IPv6 VIPs in `virtual_ipaddress`; they fail over together", since=RELEVO_ONLY
-)
+DUAL_STACK: Final = Keyword("dual_stack", flag(), "allow both IPv4 and IPv6 VIPs in `virtual_ipaddress`; they fail over together")
 SOURCE: Final = Keyword(
     "unicast_src_ip", address("a source address"), "source address of unicast adverts", default_text="the interface's address"
 )
@@ -205,16 +203,14 @@ PREEMPT_DELAY: Final = Keyword(
 PREEMPT_WHEN_SYNCED: Final = Keyword(
     "preempt_when_synced", seconds_or(DEFAULT_SYNC_WAIT_S, 1, 1000), "take over from a master with a lower priority only when its connections have been synced to this node, or after "
     "this timeout",
-    target="preempt_when_synced_s", default_text=f"{DEFAULT_SYNC_WAIT_S} without a value; `lvs_sync_key` implies that, unless the master fails", since=RELEVO_ONLY,
+    target="preempt_when_synced_s", default_text=f"{DEFAULT_SYNC_WAIT_S} without a value; `lvs_sync_key` implies that, unless the master fails",
 )  # fmt: skip
 PREEMPT_FAILING: Final = Keyword(
     "preempt_failing_master", flag(), "lower the priority to 1 when a weighted tracker fails, and preempt a master in that state despite `nopreempt`",
     default_text="on with `directors` and `nopreempt`, otherwise off",
-    since=RELEVO_ONLY,
 )  # fmt: skip
 RESET_CONNECTIONS: Final = Keyword(
     "reset_connections", flag(), "when the VIPs move, reset the TCP connections that local programs had on them, so that waiting clients reconnect",
-    since=RELEVO_ONLY,
 )  # fmt: skip
 SYNC_INTERFACE: Final = Keyword(
     "lvs_sync_daemon_interface",
@@ -268,9 +264,4 @@ VRRP_INSTANCE: Final = Block(
 )
 
 
-INSTANCES: Final[Keyword[Any]] = Keyword(
-    "vrrp_instance",
-    in_braces(VRRP_INSTANCE),
-    "VRRP virtual router: a set of VIPs that the elected master holds",
-    repeat=Repeat.EACH,
-)
+INSTANCES: Final = repeated_block(VRRP_INSTANCE, "VRRP virtual router: a set of VIPs that the elected master holds")

@@ -16,16 +16,16 @@ An instance belongs to at most one group. Unknown instances are ignored, and the
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import flag, word_list
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces, name_of, read_single_word_name
+from relevo.config.language.evaluate import name_of, read_single_word_name, repeated_block
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.language.registry import Block, Keyword, Repeat, old_spelling
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.track_lists import TRACKS
 from relevo.config.vrrp.advanced_keywords import PRIORITY_CHANGES
@@ -55,10 +55,7 @@ VRRP_SYNC_GROUP: Final = Block(
         MEMBERS,
         *TRACKS.values(),
         TRACKING_WEIGHT,
-        Keyword(
-            "global_tracking", flag(), "old spelling of sync_group_tracking_weight", alias_of="sync_group_tracking_weight",
-            note="'global_tracking' was renamed 'sync_group_tracking_weight' in keepalived 2.0.0",
-        ),
+        old_spelling("global_tracking", flag(), of="sync_group_tracking_weight", renamed_in="2.0.0"),
         SMTP_ALERT,
         PRIORITY_CHANGES,
         *NOTIFY_KEYWORDS,
@@ -126,6 +123,4 @@ def _members(fields: Fields, instances: set[str], taken: dict[str, str]) -> tupl
     return tuple(members)
 
 
-SYNC_GROUPS: Final[Keyword[Any]] = Keyword(
-    "vrrp_sync_group", in_braces(VRRP_SYNC_GROUP), "group of VRRP instances that always fail over together", repeat=Repeat.EACH
-)
+SYNC_GROUPS: Final = repeated_block(VRRP_SYNC_GROUP, "group of VRRP instances that always fail over together")

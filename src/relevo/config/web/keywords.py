@@ -20,7 +20,7 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, flag, text
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat, Role
+from relevo.config.language.registry import Block, Keyword, Repeat, Role
 from relevo.model import Endpoint
 from relevo.model.web import DEFAULT_PORT, Web
 
@@ -50,7 +50,6 @@ LISTEN: Final = Keyword(
     "address and port of the dashboard, API and metrics; a non-loopback address requires `certificate` and `read_token`",
     repeat=Repeat.JOIN,
     default_text=f"{DEFAULT_LISTEN.address} {DEFAULT_LISTEN.port}, unless a socket is set",
-    since=RELEVO_ONLY,
     role=Role.OWN_ADDRESS,
 )
 SOCKET: Final = Keyword(
@@ -60,31 +59,25 @@ SOCKET: Final = Keyword(
     target="sockets",
     repeat=Repeat.JOIN,
     default_text="none",
-    since=RELEVO_ONLY,
 )
-CERTIFICATE: Final = Keyword(
-    "certificate", text("a file"), "TLS certificate of the web server", default_text="none", since=RELEVO_ONLY
-)
+CERTIFICATE: Final = Keyword("certificate", text("a file"), "TLS certificate of the web server", default_text="none")
 KEY: Final = Keyword(
     "key",
     text("a file"),
     "private key of the web server's TLS certificate",
     default_text="read from the certificate file",
-    since=RELEVO_ONLY,
 )
 READ_TOKEN: Final = Keyword(
     "read_token",
     text("a file"),
     "file with the token that grants read access to the dashboard, API and metrics",
     default_text="none: reading needs no token",
-    since=RELEVO_ONLY,
 )
 WRITE_TOKEN: Final = Keyword(
     "write_token",
     text("a file"),
     "file with the token that grants write access: draining servers, planned failover and reload",
     default_text="none: write access only through the Unix socket",
-    since=RELEVO_ONLY,
 )
 HOST_NAMES: Final = Keyword(
     "host_name",
@@ -93,14 +86,12 @@ HOST_NAMES: Final = Keyword(
     target="host_names",
     repeat=Repeat.JOIN,
     default_text="localhost",
-    since=RELEVO_ONLY,
     role=Role.MAY_NAME_NODE,
 )
 KEEPALIVED_METRICS: Final = Keyword(
     "keepalived_metrics",
     flag(),
     "also export the series of mehdy/keepalived-exporter, with its names and labels, for existing dashboards and alert rules",
-    since=RELEVO_ONLY,
 )
 
 WEB: Final[Keyword[Any]] = Keyword(
@@ -108,5 +99,4 @@ WEB: Final[Keyword[Any]] = Keyword(
     in_braces(Block("web", (LISTEN, SOCKET, CERTIFICATE, KEY, READ_TOKEN, WRITE_TOKEN, HOST_NAMES, KEEPALIVED_METRICS), (Web,))),
     "web server for the dashboard, API and metrics of this node",
     repeat=Repeat.JOIN,
-    since=RELEVO_ONLY,
 )

@@ -11,7 +11,7 @@ from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import evaluate, in_braces, read
 from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
 from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, added_in
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.root_block import ROOT
 from relevo.config.services import checkers
 from relevo.config.services.checks import CHECK_TYPES
@@ -302,14 +302,6 @@ def test_every_alias_names_a_keyword_of_its_block(block):
 
 
 @every_block
-def test_every_keyword_is_from_keepalived_an_alias_or_a_relevo_extension(block):
-    ours = {row.since for other in ALL for row in other.keywords if row.argument.block is block} == {RELEVO_ONLY}
-    for keyword in block.keywords:
-        origins = [bool(added_in(block.name, keyword.name)), ours or keyword.since == RELEVO_ONLY, bool(keyword.alias_of)]
-        assert any(origins) and not (origins[0] and origins[1]), keyword.name
-
-
-@every_block
 def test_inherited_keywords_exist(block):
     named = {found.name: found for found in ALL}
     for keyword in block.keywords:
@@ -356,18 +348,18 @@ def test_each_type_of_check_has_a_kind_and_each_kind_a_type():
     assert {kind.block.models[0] for kind in CHECK_TYPES.values()} == set(get_args(Check))
 
 
-@pytest.mark.parametrize("kind", CHECK_TYPES.values(), ids=lambda kind: kind.name)
+@pytest.mark.parametrize("kind", CHECK_TYPES.values(), ids=lambda kind: kind.block.name)
 def test_a_kind_is_a_keyword_of_a_real_server_and_makes_checks_of_its_type(kind):
-    assert REAL_SERVER.table[kind.name].argument.block is kind.block
+    assert REAL_SERVER.table[kind.block.name].argument.block is kind.block
     bodies = {
         "MISC_CHECK": "misc_path /bin/true",
         "FILE_CHECK": "track_file f",
         "BFD_CHECK": "name b",
         "AGENT_CHECK": "connect_port 9",
     }
-    body = bodies.get(kind.name, "url {\npath /\n}")
+    body = bodies.get(kind.block.name, "url {\npath /\n}")
     before = "track_file f {\nfile /f\n}\nbfd_instance b {\nneighbor_ip 10.0.0.2\n}\n"
-    (server,) = with_server(f"{kind.name} {{\n{body}\n}}", outside=before).configuration.virtual_servers[0].real_servers
+    (server,) = with_server(f"{kind.block.name} {{\n{body}\n}}", outside=before).configuration.virtual_servers[0].real_servers
     assert [type(check) for check in server.checks] == [kind.block.models[0]]
 
 

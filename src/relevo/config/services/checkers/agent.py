@@ -16,8 +16,8 @@ from typing import Final
 
 from relevo.config.language.argument_types import text
 from relevo.config.language.block_values import Fields
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword
-from relevo.config.services.checks import CONNECT_PORT, CONNECTION, CheckType, CommonSettings, register, timing
+from relevo.config.language.registry import Block, Keyword
+from relevo.config.services.checks import CONNECT_PORT, CONNECTION, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import AgentCheck, CheckTiming
 
@@ -26,7 +26,7 @@ AGENT_CHECK: Final = Block(
     (
         *CONNECTION,
         *timing(retry=0),
-        Keyword("send", text("a line"), "line to send to the agent after connecting", default_text="none", since=RELEVO_ONLY),
+        Keyword("send", text("a line"), "line to send to the agent after connecting", default_text="none"),
     ),
     (AgentCheck, CheckTiming),
 )
@@ -41,11 +41,5 @@ def _build(fields: Fields, common: CommonSettings) -> AgentCheck | None:
 
 
 register(
-    CheckType(
-        "AGENT_CHECK",
-        "health check that reads the server's weight and state from an agent (HAProxy's agent-check protocol)",
-        AGENT_CHECK,
-        _build,
-        since=RELEVO_ONLY,
-    )
+    AGENT_CHECK, "health check that reads the server's weight and state from an agent (HAProxy's agent-check protocol)", _build
 )

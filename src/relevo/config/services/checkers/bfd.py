@@ -14,7 +14,7 @@ from typing import Final
 from relevo.config.language.argument_types import boolean, text
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword
-from relevo.config.services.checks import CheckType, CommonSettings, from_server, register
+from relevo.config.services.checks import CommonSettings, from_server, register
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.bfd import FOR_CHECKS, is_available
 from relevo.model.checks import BfdCheck
@@ -54,4 +54,4 @@ def _build(fields: Fields, _common: CommonSettings) -> BfdCheck | None:
     return fields.into(BfdCheck, session=name)
 
 
-register(CheckType("BFD_CHECK", "health check that passes while a BFD session is up", BFD_CHECK, _build, over_network=False))
+register(BFD_CHECK, "health check that passes while a BFD session is up", _build)

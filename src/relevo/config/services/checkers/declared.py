@@ -26,12 +26,11 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, boolean, text
 from relevo.config.language.block_values import Fields
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword
+from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import (
     CONNECTION,
     SECRET_FILE,
     SECRET_TEXT,
-    CheckType,
     CommonSettings,
     read_literal,
     register,
@@ -64,9 +63,9 @@ def keywords_of(model: type[NetworkCheck]) -> Iterator[Keyword[Any]]:
     yield from _COMMON
     for setting in model.settings:
         name, default_text = setting.name, "none (required)" if setting.required else setting.default_text
-        yield Keyword(name, _argument(setting), setting.help, default_text=default_text, since=RELEVO_ONLY)
+        yield Keyword(name, _argument(setting), setting.help, default_text=default_text)
         if setting.secret:
-            yield Keyword(f"{name}_file", SECRET_FILE, f"file that contains the {setting.help}", sets=name, since=RELEVO_ONLY)
+            yield Keyword(f"{name}_file", SECRET_FILE, f"file that contains the {setting.help}", sets=name)
 
 
 def build_check(fields: Fields, common: CommonSettings, **computed: Any) -> NetworkCheck:
@@ -83,12 +82,7 @@ def build_check(fields: Fields, common: CommonSettings, **computed: Any) -> Netw
     return fields.into(model, timing=common.timing, connect=common.connect, bind=common.bind, **computed)
 
 
-def _register(model: type[NetworkCheck]) -> None:
-    name = str(model.__struct_config__.tag)
-    block, since = Block(name, tuple(keywords_of(model)), (model, CheckTiming)), "" if model.in_keepalived else RELEVO_ONLY
-    register(CheckType(name, model.summary, block, build_check, since=since))
-
-
 for _model in PROBE_TYPES:
     if _model.summary:
-        _register(_model)
+        _block = Block(str(_model.__struct_config__.tag), tuple(keywords_of(_model)), (_model, CheckTiming))
+        register(_block, _model.summary, build_check)

@@ -16,7 +16,7 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, words_for
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword, Repeat
-from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, register, timing
+from relevo.config.services.checks import CONNECTION, CommonSettings, register, timing
 from relevo.model.checks import RECORD_TYPES, CheckTiming, DnsCheck
 
 
@@ -47,4 +47,4 @@ def _build(fields: Fields, common: CommonSettings) -> DnsCheck:
     return fields.into(DnsCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 
 
-register(CheckType("DNS_CHECK", "health check that passes if the server answers a DNS query without an error", DNS_CHECK, _build))
+register(DNS_CHECK, "health check that passes if the server answers a DNS query without an error", _build)

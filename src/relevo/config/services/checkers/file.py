@@ -16,7 +16,7 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, text
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import ASSEMBLED, Block, Keyword
-from relevo.config.services.checks import CheckType, CommonSettings, register
+from relevo.config.services.checks import CommonSettings, register
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import Weight
 from relevo.model.checks import FileCheck
@@ -60,11 +60,7 @@ def _build(fields: Fields, _common: CommonSettings) -> FileCheck | None:
 
 
 register(
-    CheckType(
-        "FILE_CHECK",
-        "health check that adjusts the server's weight, or takes it out of service, according to a number in a file",
-        FILE_CHECK,
-        _build,
-        over_network=False,
-    )
+    FILE_CHECK,
+    "health check that adjusts the server's weight, or takes it out of service, according to a number in a file",
+    _build,
 )

@@ -29,12 +29,11 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor, is_decimal
 from relevo.config.language.argument_types import MAX_UINT, Argument, boolean, flag, host_name, integer
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.evaluate import repeated_block
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.services.checks import (
     CONNECTION,
     SECRET_FILE,
-    CheckType,
     CommonSettings,
     from_server,
     read_escaped,
@@ -204,10 +203,10 @@ def _header(cursor: Cursor) -> tuple[Header]:
 
 
 _REQUEST: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("method", Argument(lambda cursor: _token(cursor, "a method").upper(), "METHOD"), "method of the HTTP request", since=RELEVO_ONLY),
-    Keyword("header", Argument(_header, "NAME VALUE"), "header to send with the HTTP request", target="headers", repeat=Repeat.JOIN, since=RELEVO_ONLY),
-    Keyword("header_file", Argument(_header, "NAME FILE"), "header to send with the HTTP request, with its value in a file", sets="header", repeat=Repeat.JOIN, since=RELEVO_ONLY),
-    Keyword("body", Argument(lambda cursor: Secret(read_escaped(cursor)), "TEXT"), "body of the HTTP request, with the escapes of C", default_text="none", since=RELEVO_ONLY),
+    Keyword("method", Argument(lambda cursor: _token(cursor, "a method").upper(), "METHOD"), "method of the HTTP request"),
+    Keyword("header", Argument(_header, "NAME VALUE"), "header to send with the HTTP request", target="headers", repeat=Repeat.JOIN),
+    Keyword("header_file", Argument(_header, "NAME FILE"), "header to send with the HTTP request, with its value in a file", sets="header", repeat=Repeat.JOIN),
+    Keyword("body", Argument(lambda cursor: Secret(read_escaped(cursor)), "TEXT"), "body of the HTTP request, with the escapes of C", default_text="none"),
 )  # fmt: skip
 URL: Final = Block(
     "url",
@@ -227,9 +226,7 @@ URL: Final = Block(
     ),
     (Url,),
 )
-URLS: Final[Keyword[Any]] = Keyword(
-    "url", in_braces(URL), "URL that the check requests, with the expected response; every URL must pass", repeat=Repeat.EACH
-)
+URLS: Final = repeated_block(URL, "URL that the check requests, with the expected response; every URL must pass")
 
 ENABLE_SNI: Final = Keyword("enable_sni", boolean(), "send the host name in the TLS handshake (SNI)")
 VERIFY: Final = Keyword(
@@ -237,7 +234,6 @@ VERIFY: Final = Keyword(
     boolean(),
     "verify the server's certificate, and that it matches the requested host name if there is one",
     default_text="{}; on with `SSL { ca … }`",
-    since=RELEVO_ONLY,
 )
 _KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     *CONNECTION,
@@ -295,5 +291,5 @@ def _build(fields: Fields, common: CommonSettings) -> HttpCheck | None:
     )
 
 
-register(CheckType("HTTP_GET", "health check that passes if every URL returns the expected HTTP response", HTTP_GET, _build))
-register(CheckType("SSL_GET", "health check that passes if every URL returns the expected response over HTTPS", SSL_GET, _build))
+register(HTTP_GET, "health check that passes if every URL returns the expected HTTP response", _build)
+register(SSL_GET, "health check that passes if every URL returns the expected response over HTTPS", _build)

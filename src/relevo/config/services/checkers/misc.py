@@ -18,7 +18,7 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, flag, user, whole_seconds
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword
-from relevo.config.services.checks import CheckType, CommonSettings, register, timing
+from relevo.config.services.checks import CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Protocol, Script, VirtualServer
 from relevo.model.checks import CheckTiming, MiscCheck
@@ -88,6 +88,4 @@ def _build(fields: Fields, common: CommonSettings) -> MiscCheck | None:
     return fields.into(MiscCheck, timing=common.timing, script=command, timeout_s=timeout_s, user_optional=optional)
 
 
-register(
-    CheckType("MISC_CHECK", "health check that passes if a command exits with status 0", MISC_CHECK, _build, over_network=False)
-)
+register(MISC_CHECK, "health check that passes if a command exits with status 0", _build)

@@ -20,16 +20,16 @@ Old files have a ``host`` block for each address. As in keepalived, each block b
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from relevo.config.language.argument_types import text
 from relevo.config.language.block_values import Fields
-from relevo.config.language.evaluate import in_braces
+from relevo.config.language.evaluate import repeated_block
 from relevo.config.language.inheritance import NO_BLOCKS, plan_of
-from relevo.config.language.registry import Block, Keyword, Repeat, Role
-from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, bind_to, connect_to, register, timing
+from relevo.config.language.registry import Block, Keyword, Role
+from relevo.config.services.checks import CONNECTION, CommonSettings, bind_to, connect_to, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check
 from relevo.model.checks import CheckTiming, SmtpCheck
@@ -39,12 +39,7 @@ _INHERITED_TIMING: Final = tuple(
     for keyword_def in timing()
 )
 _HOST: Final = Block("host", (*CONNECTION, *_INHERITED_TIMING), (SmtpCheck, CheckTiming))
-HOSTS: Final[Keyword[Any]] = Keyword(
-    "host",
-    in_braces(_HOST),
-    "deprecated: an address and port to check; use one SMTP_CHECK per address instead",
-    repeat=Repeat.EACH,
-)
+HOSTS: Final = repeated_block(_HOST, "deprecated: an address and port to check; use one SMTP_CHECK per address instead")
 SMTP_CHECK: Final = Block(
     "SMTP_CHECK",
     (
@@ -83,6 +78,4 @@ def _check(connection: Fields, common: CommonSettings, named: Fields) -> SmtpChe
     return connection.into(SmtpCheck, timing=common.timing, connect=common.connect, bind=common.bind, **values)
 
 
-register(
-    CheckType("SMTP_CHECK", "health check that passes if the server sends an SMTP greeting and accepts HELO", SMTP_CHECK, _build)
-)
+register(SMTP_CHECK, "health check that passes if the server sends an SMTP greeting and accepts HELO", _build)

@@ -17,9 +17,9 @@ from typing import Final
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument
 from relevo.config.language.block_values import Fields
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.services.checkers.declared import build_check, keywords_of
-from relevo.config.services.checks import SECRET_FILE, CheckType, CommonSettings, read_escaped, read_hex, read_literal, register
+from relevo.config.services.checks import SECRET_FILE, CommonSettings, read_escaped, read_hex, read_literal, register
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import CheckTiming, TcpCheck, TcpStep
 from relevo.model.secret import Secret
@@ -31,7 +31,7 @@ STEPS: Final = "steps"
 
 def _step(name: str, syntax: str, help_text: str, read: Callable[[Cursor], TcpStep]) -> Keyword[tuple[TcpStep]]:
     argument = Argument(lambda cursor: (read(cursor),), syntax)
-    return Keyword(name, argument, help_text, sets=STEPS, repeat=Repeat.JOIN, since=RELEVO_ONLY)
+    return Keyword(name, argument, help_text, sets=STEPS, repeat=Repeat.JOIN)
 
 
 HALF_OPEN: Final = Keyword(
@@ -39,7 +39,6 @@ HALF_OPEN: Final = Keyword(
     Argument(Cursor.boolean, "[on|off]"),
     "reset the connection instead of completing the handshake, so that the server application does not see the check",
     default_text="on for MySQL, MariaDB and SSH servers with FULLNAT or the `proxy` data plane",
-    since=RELEVO_ONLY,
 )
 TCP_CHECK: Final = Block(
     "TCP_CHECK",
@@ -67,11 +66,8 @@ def _build(fields: Fields, common: CommonSettings) -> TcpCheck:
 
 
 register(
-    CheckType(
-        "TCP_CHECK",
-        "health check that passes if a TCP connection to the server succeeds, and any `send` and `expect` steps complete",
-        TCP_CHECK,
-        _build,
-        copyable=True,
-    )
+    TCP_CHECK,
+    "health check that passes if a TCP connection to the server succeeds, and any `send` and `expect` steps complete",
+    _build,
+    copyable=True,
 )

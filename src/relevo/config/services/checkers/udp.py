@@ -16,7 +16,7 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, integer
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import ASSEMBLED, Block, Keyword
-from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, register, timing
+from relevo.config.services.checks import CONNECTION, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import CheckTiming, UdpCheck
 
@@ -100,11 +100,4 @@ def _build(fields: Fields, common: CommonSettings) -> UdpCheck:
     return check
 
 
-register(
-    CheckType(
-        "UDP_CHECK",
-        "health check that sends a UDP datagram and passes unless it is refused; see also `require_reply`",
-        UDP_CHECK,
-        _build,
-    )
-)
+register(UDP_CHECK, "health check that sends a UDP datagram and passes unless it is refused; see also `require_reply`", _build)
