@@ -5,9 +5,8 @@
 
 from relevo.config.compile import Compiled, compile_text
 from relevo.config.text.diagnostics import STATUS_UNREADABLE, Diagnostic, Diagnostics, Severity, exit_status, render
-from relevo.config.text.includes import Reader
 from relevo.config.text.macro_definitions import HostEnvironment
-from relevo.config.text.position import Position, PositionIndex, Step, StepKind
+from relevo.config.text.position import PositionIndex
 from relevo.config.text.preprocess import flatten
 from relevo.model.included_file import Included
 
@@ -18,12 +17,8 @@ __all__ = [
     "Diagnostics",
     "HostEnvironment",
     "Included",
-    "Position",
     "PositionIndex",
-    "Reader",
     "Severity",
-    "Step",
-    "StepKind",
     "compile_text",
     "exit_status",
     "flatten",

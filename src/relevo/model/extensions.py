@@ -90,10 +90,6 @@ def _tcp_services(configuration: Configuration) -> Iterator[VirtualServer]:
             yield service
 
 
-def _uses(service: VirtualServer, *methods: Forwarding) -> bool:
-    return any(server.forwarding in methods for server in service.possible_servers)
-
-
 def _has_tcp(configuration: Configuration) -> bool:
     return any(_tcp_services(configuration))
 
@@ -105,20 +101,20 @@ def _has_passive_checks(configuration: Configuration) -> bool:
 def _has_observed_clients(configuration: Configuration) -> bool:
     """The replies of a UDP service pass the node only with NAT and FULLNAT."""
     udp = (service for service in configuration.virtual_servers if any(key.protocol is Protocol.UDP for key in service.keys))
-    has_udp = any(service.passive_check and _uses(service, Forwarding.NAT, Forwarding.FULLNAT) for service in udp)
+    has_udp = any(service.passive_check and service.uses(Forwarding.NAT, Forwarding.FULLNAT) for service in udp)
     return has_udp or _has_passive_checks(configuration)
 
 
 def _has_direct_tcp(configuration: Configuration) -> bool:
-    return any(_uses(service, Forwarding.DR, Forwarding.TUN) for service in _tcp_services(configuration))
+    return any(service.uses(Forwarding.DR, Forwarding.TUN) for service in _tcp_services(configuration))
 
 
 def _has_fullnat(configuration: Configuration) -> bool:
-    return any(_uses(service, Forwarding.FULLNAT) for service in configuration.virtual_servers)
+    return any(service.uses(Forwarding.FULLNAT) for service in configuration.virtual_servers)
 
 
 def _has_floating_nat(configuration: Configuration) -> bool:
-    translates = any(_uses(service, Forwarding.NAT, Forwarding.FULLNAT) for service in configuration.virtual_servers)
+    translates = any(service.uses(Forwarding.NAT, Forwarding.FULLNAT) for service in configuration.virtual_servers)
     return translates and _has_instances(configuration)
 
 
@@ -146,7 +142,7 @@ def _resets_removed_servers(service: VirtualServer) -> bool:
 
 def _ends_connections(configuration: Configuration) -> bool:
     services = list(_tcp_services(configuration))
-    if _has_sync(configuration) and any(_uses(service, Forwarding.FULLNAT) for service in services):
+    if _has_sync(configuration) and any(service.uses(Forwarding.FULLNAT) for service in services):
         return True
     return any(map(_resets_removed_servers, services))
 

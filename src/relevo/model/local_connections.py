@@ -91,7 +91,7 @@ def _is_synced(service: VirtualServer, configuration: Configuration) -> bool:
     settings = configuration.global_defs
     if settings.lvs_sync_daemon is None or not settings.lvs_sync_daemon.key_file or settings.plane == PlaneName.PROXY:
         return False
-    return all(server.forwarding is not Forwarding.FULLNAT for server in service.possible_servers)
+    return not service.uses(Forwarding.FULLNAT)
 
 
 def _served_ports(configuration: Configuration, address: str) -> list[range]:

@@ -395,6 +395,10 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         """The configured servers and the template for discovered ones: every kind of server that the data plane may get."""
         return self.real_servers if self.discovered is None else (*self.real_servers, self.discovered)
 
+    def uses(self, *methods: Forwarding) -> bool:
+        """Whether any of ``possible_servers`` has one of the forwarding methods."""
+        return any(server.forwarding in methods for server in self.possible_servers)
+
     @property
     def has_ranges(self) -> bool:
         return any(key.last_port for key in self.members)

@@ -848,7 +848,7 @@ class WorkerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """A worker process of the daemon."""
 
     role: str
-    """Role of the process, such as ``director`` (VRRP) or ``balancer`` (health checks and data plane)."""
+    """Role of the process, such as ``vrrp`` or ``balancer`` (health checks and data plane)."""
     pid: int
     """Process ID."""
     restarts: int

@@ -31,9 +31,7 @@ def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: 
 
     ``plane`` is the configured data plane. ``synced`` is true if the nodes synchronise their connections.
     """
-    fields: Fields | None = root.given(BGP)
-    if fields is None:
-        return None
+    fields: Fields = root[BGP.key]
     announcements = _announcements(fields, services, plane, synced=synced)
     if not announcements:
         if ANNOUNCE.key not in fields:
@@ -58,7 +56,7 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
     positions = AddressIndex(
         (key.endpoint.address, position) for position, service in enumerate(services) for key in service.keys if not key.mark
     )
-    with_nat = {service.name for service in services if _uses_nat(service)}
+    with_nat = {service.name for service in services if service.uses(Forwarding.NAT)}
     for line in fields.given(ANNOUNCE, ()):
         route = BgpRoute(line.value.prefix, line.value.communities, line.value.med, line.value.prepended)
         at = line.at.position(1)
@@ -85,10 +83,6 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
                 )
                 fields.diagnostics.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
     return tuple(announcements.values())
-
-
-def _uses_nat(service: VirtualServer) -> bool:
-    return any(server.forwarding is Forwarding.NAT for server in service.possible_servers)
 
 
 def _has_sorry_server_behind_nat(service: VirtualServer) -> bool:

@@ -145,8 +145,8 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     ) -> int:
         """Return a decimal integer from ``low`` to ``high``.
 
-        With ``lenient``, text after the digits is only a warning, as for most of keepalived's keywords. With ``words`` too, a
-        word without digits is treated as 0 if that is in the range.
+        With ``lenient``, text after the digits is only a warning, as for most of keepalived's keywords. With
+        ``non_numeric_as_zero`` too, a word without digits is treated as 0 if that is in the range.
         """
         text = self.word(expected)
         number = _INTEGER.match(text)

@@ -22,11 +22,11 @@ def _rest(cursor: Cursor) -> tuple[str, ...]:
 
 
 def _one_or_more_words(cursor: Cursor) -> tuple[str, ...]:
-    return (cursor.word("a value"), *map(str, cursor.rest()))
+    return (cursor.word("a value"), *_rest(cursor))
 
 
 def _lines(cursor: Cursor) -> tuple[str, ...]:
-    return tuple(" ".join(map(str, line.rest())) for line in entries(cursor))
+    return tuple(" ".join(_rest(line)) for line in entries(cursor))
 
 
 WORDS: Final = Argument(_rest, "[WORD …]")

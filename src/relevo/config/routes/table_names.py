@@ -16,6 +16,7 @@ from typing import Final
 from relevo.config.language.argument_types import text
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword
+from relevo.config.routes.common_options import as_number
 from relevo.config.text.includes import NO_INCLUDER, Reader
 
 USR_DIRECTORIES: Final = ("/usr/share/iproute2", "/usr/lib/iproute2")
@@ -54,14 +55,6 @@ def parse_table_names(content: str) -> dict[str, int]:
     tables = {}
     for line in content.splitlines():
         words = line.partition("#")[0].split()
-        if len(words) == 2 and (number := _table_number(words[0])) is not None:
+        if len(words) == 2 and words[0].isalnum() and (number := as_number(words[0])) is not None:
             tables[words[1]] = number
     return tables
-
-
-def _table_number(word: str) -> int | None:
-    try:
-        number = int(word, 0) if word.isascii() and word.isalnum() else -1
-    except ValueError:
-        return None
-    return number if 0 <= number < 2**32 else None

@@ -89,14 +89,10 @@ class Preprocessor:
         self._plain_words: dict[str, Words | None] = {}  # by the text of a written line; ``None`` if it is not plain
         self._split_expanded = cache(_split)
 
-    def read(self, text: str, file: str) -> Iterator[SplitLine]:
-        """Yield the lines of ``text`` and its includes that have words."""
-        return lines_of(self.parts(text, file))
-
     def parts(
         self, text: str, file: str, chain: tuple[Step, ...] = (), outer: tuple[str, ...] = ()
     ) -> Iterator[LineRun | SplitLine]:
-        """Like ``read``, but yield plain lines as runs. ``outer`` are the files that include this one, the outermost first."""
+        """Yield the lines of ``text`` and its includes, plain ones as runs. ``outer`` are its includers, the outermost first."""
         self._line_count += text.count("\n") + 1
         if self._line_count > MAX_LINES:
             self._reject_file(text, file, chain)

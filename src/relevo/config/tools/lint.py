@@ -198,9 +198,7 @@ def _dropped_by_strict_mode(
     if any(key.mark for key in keys):  # only the firewall rules have their addresses
         return
     served = {key.endpoint.address for key in keys}
-    dropped = [
-        virtual.address for virtual in (*instance.addresses, *instance.excluded_addresses) if virtual.address not in served
-    ]
+    dropped = [virtual.address for virtual in instance.all_addresses if virtual.address not in served]
     if not dropped:
         return
     path = (*block, "strict_mode") if positions.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
@@ -262,7 +260,7 @@ def _hidden_client_addresses(configuration: Configuration, plane: str) -> Iterat
             hides = any(not server.proxy_protocol for server in service.possible_servers)
             cause, remedy = "the proxy data plane", "proxy_protocol passes the client's address"
         else:
-            hides = any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
+            hides = service.uses(Forwarding.FULLNAT)
             cause, remedy = "FULLNAT", "lb_kind NAT and DR preserve the client's address"
         if hides:
             message = f"{service.label}: with {cause}, every client appears to have the load balancer's address: {risk}"

@@ -32,7 +32,7 @@ def own_addresses(configuration: Configuration) -> list[OwnAddress]:
 def virtual_addresses(configuration: Configuration) -> set[str]:
     """Return the VIPs: addresses that move between nodes, or that all nodes serve at once."""
     instances = configuration.vrrp_instances
-    moving = {virtual.address for instance in instances for virtual in (*instance.addresses, *instance.excluded_addresses)}
+    moving = {virtual.address for instance in instances for virtual in instance.all_addresses}
     announced = (key.endpoint.address for service in configuration.virtual_servers for key in service.keys)
     return moving.union(announced) if configuration.bgp is not None else moving
 

@@ -122,13 +122,9 @@ def _process(name: str, fields: Fields) -> TrackProcess:
         message = f"quorum {minimum} exceeds quorum_max {maximum}: quorum_max is ignored"
         fields.report(Severity.ERROR, QUORUM_MAX.key, message, "lower quorum or raise quorum_max")
         maximum = MAX_QUORUM
-    delays = {}
     if DELAY.key in fields:  # ``delay`` is the default of both delays
-        delays = {
-            keyword_def.target: fields[DELAY.key]
-            for keyword_def in (FORK_DELAY, TERMINATE_DELAY)
-            if keyword_def.key not in fields
-        }
+        fields.setdefault(FORK_DELAY.key, fields[DELAY.key])
+        fields.setdefault(TERMINATE_DELAY.key, fields[DELAY.key])
     return fields.into(
         TrackProcess,
         name=name,
@@ -139,7 +135,6 @@ def _process(name: str, fields: Fields) -> TrackProcess:
         full_command=fields.effective(FULL_COMMAND) or match is not ParameterMatch.ANY,
         quorum=minimum,
         quorum_max=maximum,
-        **delays,
     )
 
 

@@ -120,7 +120,7 @@ def _unweight_needed_interfaces(
     instance: VrrpInstance, lines: list[TrackLine], routed: list[TrackLine], fields: Fields
 ) -> list[TrackLine]:
     """Set an interface's weight to 0 if its failure causes FAULT anyway; a positive weight would otherwise decide elections."""
-    needed = {address.device for address in (*instance.addresses, *instance.excluded_addresses) if address.tracked}
+    needed = {address.device for address in instance.all_addresses if address.tracked}
     needed |= {line.tracked.name for line in routed}
     if instance.track_primary:
         needed.add(instance.interface)

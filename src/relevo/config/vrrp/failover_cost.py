@@ -59,6 +59,6 @@ def _may_use(service: VirtualServer, address: str) -> bool:
 
 def _is_synced(service: VirtualServer, configuration: Configuration) -> bool:
     """A peer can continue a FULLNAT connection only if its source address moves too."""
-    if all(server.forwarding is not Forwarding.FULLNAT for server in service.possible_servers):
+    if not service.uses(Forwarding.FULLNAT):
         return True
     return bool(service.local_addresses) and configuration.synced_source_addresses().issuperset(service.local_addresses)

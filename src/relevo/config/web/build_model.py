@@ -12,10 +12,8 @@ from relevo.model.web import Web
 
 
 def web(root: Fields) -> Web | None:
-    """Return the web settings, or ``None`` if there is no block or no usable listener."""
-    fields: Fields | None = root.given(WEB)
-    if fields is None:
-        return None
+    """Return the web settings, or ``None`` if the block has no usable listener."""
+    fields: Fields = root[WEB.key]
     listen: tuple[Endpoint, ...] = fields.given(LISTEN, ())
     if not listen and SOCKET.key not in fields:
         listen = (DEFAULT_LISTEN,)

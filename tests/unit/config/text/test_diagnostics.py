@@ -5,9 +5,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.config import Compiled, Diagnostic, Diagnostics, Position, Severity, exit_status, render
+from relevo.config import Compiled, Diagnostic, Diagnostics, Severity, exit_status, render
 from relevo.config.text.diagnostics import MAX_DIAGNOSTICS
 from relevo.config.text.mask_secrets import KnownSecrets, masked_line, masked_message
+from relevo.config.text.position import Position
 from tests.unit.config.compile_shortcuts import INSTANCE, compiled, rendered, with_globals, with_instance
 
 HERE = Position("f.conf", 1)

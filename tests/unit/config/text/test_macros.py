@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from relevo.config import Diagnostics, HostEnvironment, Included, Severity, compile_text, render
 from relevo.config.text.macros import MAX_LINES
-from relevo.config.text.preprocess import Preprocessor
+from relevo.config.text.preprocess import Preprocessor, lines_of
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH, without_comment
 
 HERE = HostEnvironment(
@@ -19,10 +19,15 @@ HERE = HostEnvironment(
 )
 
 
-def read(text, reader=lambda pattern, including: [], environment=HERE):
-    """Return the lines of ``text`` as words joined by single spaces, and the diagnostics."""
+def preprocessed(text, reader=lambda pattern, including: [], environment=HERE, file="f"):
+    """Return each line of ``text`` with its words, and the diagnostics."""
     diagnostics = Diagnostics()
-    lines = list(Preprocessor(reader, diagnostics, environment).read(text, "f"))
+    return list(lines_of(Preprocessor(reader, diagnostics, environment).parts(text, file))), diagnostics
+
+
+def read(text, **how):
+    """Return the lines of ``text`` as words joined by single spaces, and the diagnostics."""
+    lines, diagnostics = preprocessed(text, **how)
     return [" ".join(words.all) for _, words in lines], diagnostics
 
 
@@ -179,7 +184,7 @@ def test_pwd_is_the_directory_of_the_included_file():
 
 
 def test_pwd_is_absolute_for_a_relative_file_name():
-    ((_, words),) = Preprocessor(lambda *_: [], Diagnostics(), HERE).read("$_PWD", "keepalived/f")
+    ((_, words),), _ = preprocessed("$_PWD", file="keepalived/f")
     assert words.all == ["/etc/keepalived"]
 
 
@@ -233,10 +238,7 @@ def test_seq_is_equivalent_to_lst_of_its_numbers(body):
 
     def outcome(loop):
         text = "$K=k\n$K2=two\n$INNER=l $i \\\n~SEQ(j, 4) m $i $j $K\n$BODY=" + " \\\n".join(body) + f"\n{loop} $BODY\nend $i $j"
-        diagnostics = Diagnostics()
-        read = Preprocessor(lambda pattern, _: [Included(pattern, f"in {pattern}")], diagnostics, HERE).read(
-            f"random_seed 1\n{text}", "f"
-        )
+        read, diagnostics = preprocessed(f"random_seed 1\n{text}", lambda pattern, _: [Included(pattern, f"in {pattern}")])
         lines = [(words.all, line.file, line.number, line.chain) for line, words in read]
         return lines, [diagnostic.message for diagnostic in diagnostics], diagnostics.secrets
 
@@ -248,8 +250,7 @@ def test_seq_is_equivalent_to_lst_of_its_numbers(body):
 def test_cached_expansion_of_a_repeated_line_is_unchanged(written):
     def outcome(between):
         text = "random_seed 1\n$K=k\n$INNER=l $K \\\nm\n" + "".join(f"{line}\n{between}\n" for line in written)
-        diagnostics = Diagnostics()
-        read = Preprocessor(lambda *_: [], diagnostics, HERE).read(text, "f")
+        read, diagnostics = preprocessed(text)
         return [(words.all, line.position(0)) for line, words in read], diagnostics.items, diagnostics.secrets
 
     assert outcome("") == outcome("$UNUSED=1")
@@ -329,8 +330,7 @@ def test_definitions_apply_in_and_after_included_files():
 
 
 def position_of(text, word):
-    diagnostics = Diagnostics()
-    (line, _), *_ = list(Preprocessor(lambda pattern, by: [], diagnostics, HERE).read(text, "f"))
+    ((line, _), *_), _ = preprocessed(text)
     return line.position(word)
 
 

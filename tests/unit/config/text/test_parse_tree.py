@@ -2,9 +2,10 @@
 
 import pytest
 
-from relevo.config import Diagnostics, Included, Position, Severity, Step, StepKind
+from relevo.config import Diagnostics, Included, Severity
 from relevo.config.text.includes import INCLUDES, MAX_INCLUDE_DEPTH
 from relevo.config.text.parse_tree import MAX_BLOCK_DEPTH, Statement, Tree, parse
+from relevo.config.text.position import Position, Step, StepKind
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line
 from tests.unit.config.compile_shortcuts import compiled, messages
 
