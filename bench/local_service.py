@@ -25,7 +25,8 @@ from pathlib import Path
 from tests.interop.recommended_differential import catalogue
 from tests.interop.recommended_differential.rules import describe, violations
 from tests.interop.recommended_differential.run import Trial, run_trials
-from tests.netns.local_service_rig import VIP, Node, Site
+from tests.netns.local_service_rig import LocalServiceSite
+from tests.support.site import VIP, Node
 
 from bench.measure import print_table, pss
 
@@ -75,8 +76,8 @@ BUSY_PROCESSES = 4
 
 
 @contextlib.contextmanager
-def running(name: str, keepalived: str) -> Iterator[Site]:
-    with tempfile.TemporaryDirectory() as directory, Site(Path(directory)) as site:
+def running(name: str, keepalived: str) -> Iterator[LocalServiceSite]:
+    with tempfile.TemporaryDirectory() as directory, LocalServiceSite(Path(directory)) as site:
         for node in site.nodes:
             node.start_haproxy()
         timers = PROGRAMS[name]
@@ -86,7 +87,7 @@ def running(name: str, keepalived: str) -> Iterator[Site]:
             node.file.write_text(KEEPALIVED.format(priority=priority, vip=VIP, **timers))
             pid_files = ("-p", node.directory / "main.pid", "-r", node.directory / "vrrp.pid")
             node.start_program([keepalived, "-n", "-l", "-G", "-P", "-f", node.file, *pid_files])
-        site.await_holder()
+        site.wait_for_holder()
         yield site
 
 
@@ -143,7 +144,7 @@ def cost(keepalived: str) -> None:
     with contextlib.ExitStack() as stack:
         sites = {name: stack.enter_context(running(name, keepalived)) for name in ("Relevo", SAME_TIMERS)}
         time.sleep(SETTLE_S)
-        pids = {name: processes_of(site.await_holder()) for name, site in sites.items()}
+        pids = {name: processes_of(site.wait_for_holder()) for name, site in sites.items()}
         before = {name: cpu_time_s(each) for name, each in pids.items()}
         time.sleep(COST_S)
         rows = [

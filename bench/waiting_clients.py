@@ -21,8 +21,10 @@ from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 
-from tests.netns.local_service_rig import LIMIT_S, STRICT_FIREWALL, VIP, Node, Site, WaitingClients
+from tests.netns.local_service_rig import STRICT_FIREWALL, LocalServiceSite, WaitingClients
+from tests.support.daemon import LIMIT_S
 from tests.support.network import Network
+from tests.support.site import VIP, Node
 from tests.support.waiting import wait_until
 
 from bench.local_service import SETTLE_S, cpu_time_s, processes_of, running
@@ -58,7 +60,7 @@ def reconnection(name: str, event: str) -> tuple[int, float]:
         site.connect(protected, "lan", "192.0.2.51/24")
         protected.run("nft", "-f", "-", stdin=STRICT_FIREWALL)
         time.sleep(SETTLE_S)
-        master = site.await_holder()
+        master = site.wait_for_holder()
         (backup,) = (node for node in site.nodes if node is not master)
         groups = [WaitingClients(host, site.directory, CLIENTS // 2) for host in (site.client, protected)]
         time.sleep(max(clients.await_node(master) for clients in groups) + AGE_S - time.monotonic())
@@ -87,7 +89,7 @@ def reconnect(rounds: int) -> None:
     print_table(title, rows, ["event", "program", "fewest clients", "median", "max"])
 
 
-def open_idle_connections(site: Site, master: Node, count: int) -> None:
+def open_idle_connections(site: LocalServiceSite, master: Node, count: int) -> None:
     for port in range(9000, 9000 + count // PER_PROCESS):
         for host, program in ((master.host, [SERVER, port]), (site.client, [CLIENT, VIP, port, PER_PROCESS])):
             process = host.start([sys.executable, "-c", *map(str, program)], stdout=subprocess.PIPE)
@@ -96,14 +98,14 @@ def open_idle_connections(site: Site, master: Node, count: int) -> None:
 
 
 @contextlib.contextmanager
-def idle_site(count: int, *, with_keyword: bool = True) -> Iterator[tuple[Site, Node, Node]]:
-    with tempfile.TemporaryDirectory() as directory, Site(Path(directory)) as site:
+def idle_site(count: int, *, with_keyword: bool = True) -> Iterator[tuple[LocalServiceSite, Node, Node]]:
+    with tempfile.TemporaryDirectory() as directory, LocalServiceSite(Path(directory)) as site:
         for node in site.nodes:
             node.start_haproxy()
             text = site.configuration(node)
             node.file.write_text(text if with_keyword else text.replace("reset_connections", ""))
             node.start()
-        master = site.await_holder()
+        master = site.wait_for_holder()
         open_idle_connections(site, master, count)
         yield site, master, next(node for node in site.nodes if node is not master)
 

@@ -16,6 +16,7 @@ from relevo.lab.backends import plane_in_lab
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
+from relevo.planes import registry
 from tests.netns.shared_clusters import FILES, SharedCluster, build
 from tests.support.waiting import wait_until
 
@@ -95,6 +96,17 @@ def stage_name(request: pytest.FixtureRequest) -> str:
     """Both lab backends; the namespaces backend is skipped if it is unavailable."""
     if request.param == "namespaces":
         request.getfixturevalue("namespaces")
+    return str(request.param)
+
+
+def require_plane(plane: str) -> None:
+    if reason := registry.unavailable_reason(plane):
+        pytest.skip(f"no {'eBPF' if plane == 'ebpf' else plane} data plane: {reason}")
+
+
+@pytest.fixture(params=["ebpf", "ipvs", "proxy"])
+def plane(request: pytest.FixtureRequest, namespaces: None) -> str:
+    require_plane(request.param)
     return str(request.param)
 
 

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import signal
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from relevo.errors import ControlError
-from relevo.observe.health import health_of
-from tests.support.daemon import Daemon, write_key
-from tests.support.network import Host, Network, kill_group
+import pytest
+
+from tests.conftest import program
+from tests.support.daemon import LIMIT_S
+from tests.support.network import Host, kill_group
+from tests.support.site import VIP, Node, Site
 from tests.support.waiting import wait_until
 from tests.unit.docs.code_blocks import ROOT, blocks
 
-VIP: Final = "192.0.2.80"
-LIMIT_S: Final = 60.0
 HAPROXY: Final = """
 global
   maxconn 4500
@@ -50,12 +52,8 @@ def documented(text: str) -> str:
     return block
 
 
-class Node(Daemon):
-    def __init__(self, host: Host, directory: Path, address: str) -> None:
-        super().__init__(host, directory)
-        directory.chmod(0o755)
-        self.name, self.address, self.directory = host.name, address, directory
-        self.haproxy: subprocess.Popen[bytes] | None = None
+class HaproxyNode(Node):
+    haproxy: subprocess.Popen[bytes]
 
     def start_haproxy(self, bind: str = "") -> None:
         """Start HAProxy in master-worker mode, as its systemd unit does."""
@@ -64,27 +62,18 @@ class Node(Daemon):
         self.haproxy = self.host.start(["haproxy", "-W", "-db", "-f", file], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def kill_haproxy(self) -> None:
-        assert self.haproxy is not None
         kill_group(self.haproxy)
 
     def reload_haproxy(self) -> None:
-        assert self.haproxy is not None
         self.haproxy.send_signal(signal.SIGUSR2)
 
-    def has_vip(self) -> bool:
-        with self.host.socket() as sock, contextlib.suppress(OSError):
-            sock.bind((VIP, 0))
-            return True
-        return False
+    def signal_haproxy(self, number: int) -> None:
+        """Send a signal to the master process and its worker."""
+        os.killpg(self.haproxy.pid, number)
 
-    def problems(self) -> dict[str, str] | None:
-        """Return the level of each kind of problem; ``None`` if the daemon does not respond."""
-        with contextlib.suppress(ControlError):
-            return {problem.kind.value: problem.level.value for problem in health_of(self.snapshot()).problems}
-        return None
-
-    def await_problems(self, **expected: str) -> None:
-        wait_until(lambda: self.problems() == expected, LIMIT_S, lambda: f"{expected}, but {self.problems()}\n{self.log()}")
+    def wait_for_shared(self, count: int, vip: str = VIP) -> None:
+        """Wait until this backup knows at least ``count`` connections of its master."""
+        self.wait_for(lambda snapshot: snapshot.shared_connections.get(vip, 0) >= count)
 
 
 class WaitingClients:
@@ -112,22 +101,12 @@ class WaitingClients:
         return max(self.served_by(node))
 
 
-class Site(Network):
-    def __init__(self, directory: Path, count: int = 2) -> None:
-        super().__init__()
-        self.directory = directory
-        self.client = self.add_host("client")
-        self.connect(self.client, "lan", "192.0.2.50/24")
-        self.nodes = []
-        for number in range(1, count + 1):
-            host = self.add_host(f"lb{number}")
-            self.connect(host, "lan", f"192.0.2.{number}/24")
-            self.nodes.append(Node(host, directory / host.name, f"192.0.2.{number}"))
-        self._key = write_key(directory / "key")
+class LocalServiceSite(Site):
+    node_type = HaproxyNode
 
     def configuration(self, node: Node, tracker: str = "") -> str:
         """Return the guide's file for a node, in which ``tracker`` replaces the one for HAProxy. The first node is preferred."""
-        text = documented("vrrp_script haproxy").replace("/etc/relevo/cluster.key", str(self._key))
+        text = documented("vrrp_script haproxy").replace("/etc/relevo/cluster.key", str(self.key))
         text = text.replace("192.0.2.1 192.0.2.2", " ".join(each.address for each in self.nodes)).replace("PROXY_1", node.name)
         text = text.replace("priority 150", f"priority {150 if node is self.nodes[0] else 100}")
         if not tracker:
@@ -140,24 +119,21 @@ class Site(Network):
             node.file.write_text(self.configuration(node, tracker))
             node.start()
 
-    def crash(self, node: Node) -> None:
-        """End a node as a loss of power does, so that no socket sends its FIN."""
-        self.switch.ip(f"link set {self.port_of(node.host)} nomaster")
-        node.host.kill_programs()
-        node.host.ip("address flush dev eth0")
+    def start_with_haproxy(self, bind: str = "", edit: Callable[[str], str] = str) -> tuple[Node, Node]:
+        """Start HAProxy and the daemon on both nodes. Return the master and the backup."""
+        for node in self.nodes:
+            node.start_haproxy(bind)
+            node.file.write_text(edit(self.configuration(node)))
+            node.start()
+        master = self.wait_for_holder()
+        return master, self.peer_of(master)
 
-    def holders(self) -> list[Node]:
-        return [node for node in self.nodes if node.has_vip()]
-
-    def await_holder(self, node: Node | None = None) -> Node:
-        """Wait until one node has the VIP, and return it."""
-
-        def is_held() -> bool:
-            holders = self.holders()
-            return len(holders) == 1 and node in (None, holders[0])
-
-        wait_until(is_held, LIMIT_S, lambda: "\n".join(each.log() for each in self.nodes))
-        return node or self.holders()[0]
+    def start_with_script(self, name: str, test: str, settings: str) -> None:
+        """Track ``test`` of the file ``name`` in the directory of each node."""
+        for node in self.nodes:
+            tracker = f'vrrp_script {name} {{\nscript "/usr/bin/test {test} {node.directory}/{name}"\n{settings}\n}}\n'
+            node.file.write_text(self.configuration(node, tracker))
+            node.start()
 
     def request(self, timeout_s: float = 1.0) -> str:
         """Return the name of the node that serves a new client; empty if none does."""
@@ -167,3 +143,14 @@ class Site(Network):
             sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
             return sock.recv(4096).partition(b"\r\n\r\n")[2].decode()
         return ""
+
+    def wait_until_served_by(self, node: Node) -> None:
+        wait_until(lambda: self.request() == node.name, LIMIT_S, node.log)
+
+
+@pytest.fixture
+def site(namespaces: None, tmp_path: Path) -> Iterator[LocalServiceSite]:
+    program("haproxy")
+    with LocalServiceSite(tmp_path) as built:
+        yield built
+        assert "Traceback" not in built.logs()

@@ -1,4 +1,4 @@
-"""A mock of Hetzner Cloud's API on the client of a ``local_service_rig.Site``, for the example script."""
+"""A mock of Hetzner Cloud's API on the client of a ``Site``, for the example script."""
 
 from __future__ import annotations
 

@@ -2,47 +2,32 @@
 
 from __future__ import annotations
 
-import contextlib
-import threading
-from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
+import socket
+from collections.abc import Callable
 
-from relevo.errors import ControlError
 from relevo.model.problem_kinds import Kind
+from relevo.model.snapshot import Snapshot
 from relevo.observe.health import health_of
-from tests.netns.maintenance_rig import TIMEOUT_S, VIP, DirectRoutingPair
-from tests.support.waiting import wait_until
+from tests.netns.maintenance_rig import VIP
+from tests.support.site import Node, Site
 
 
-@contextlib.contextmanager
-def role_endpoint(rig: DirectRoutingPair, address: str, is_primary: Callable[[], bool]) -> Iterator[None]:
+def serve_role(site: Site, address: str, is_primary: Callable[[], bool]) -> None:
     """Report the role of a server on port 8008, as Patroni does."""
 
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response_only(200 if is_primary() else 503)
-            self.end_headers()
+    def respond(sock: socket.socket) -> None:
+        sock.recv(1000)
+        sock.sendall(b"HTTP/1.0 %s\r\n\r\n" % (b"200 OK" if is_primary() else b"503 Service Unavailable"))
 
-    with rig.network.inside(address):
-        endpoint = HTTPServer(("", 8008), Handler)
-    with endpoint:
-        threading.Thread(target=endpoint.serve_forever).start()
-        try:
-            yield
-        finally:
-            endpoint.shutdown()
+    site.serve(site.hosts[address], 8008, respond)
 
 
-def await_state(rig: DirectRoutingPair, node: str, servers: list[str], *kinds: Kind) -> None:
+def await_state(node: Node, servers: list[str], *kinds: Kind) -> None:
     """Wait until exactly these servers receive connections, and the service has exactly these problems."""
 
-    def matches() -> bool:
-        with contextlib.suppress(ControlError):
-            snapshot = rig.snapshot(node)
-            problems = {problem.kind for problem in health_of(snapshot).problems if VIP in problem.subject}
-            return [real.address for real in snapshot.balancer.servers if real.gets_connections] == servers and problems == {
-                *kinds
-            }
-        return False
+    def matches(snapshot: Snapshot) -> bool:
+        used = [real.address for real in snapshot.balancer.servers if real.gets_connections]
+        problems = {problem.kind for problem in health_of(snapshot).problems if VIP in problem.subject}
+        return used == servers and problems == set(kinds)
 
-    wait_until(matches, TIMEOUT_S, f"{node} uses {servers} with {kinds}")
+    node.wait_for(matches)

@@ -10,8 +10,9 @@ import threading
 import pytest
 
 from tests.conftest import program
-from tests.netns.local_service_rig import LIMIT_S, Site, documented
+from tests.netns.local_service_rig import LocalServiceSite, documented
 from tests.netns.provider_mock import API, ENDPOINT, SCRIPTS, Hetzner, number_of
+from tests.support.daemon import LIMIT_S
 from tests.support.network import PATH
 from tests.support.waiting import wait_until
 
@@ -28,16 +29,16 @@ def start_nodes(site, command_of, environment, interval_s=2, priorities=(101, 10
         instance = instance.replace("address_provider {", f"address_provider {{\ninterval {interval_s}\ntimeout 10")
         node.file.write_text(site.configuration(node).partition("vrrp_script")[0] + instance)
         node.start(env={"PATH": PATH, **environment})
-        site.await_holder()  # the first node stays master, although its peer would win an election
-    master = site.await_holder()
-    master.await_problems()
-    return master, next(node for node in site.nodes if node is not master)
+        site.wait_for_holder()  # the first node stays master, although its peer would win an election
+    master = site.wait_for_holder()
+    master.wait_for_problems()
+    return master, site.peer_of(master)
 
 
 @pytest.fixture
 def hetzner(tmp_path):
     """Yield the API, the site, the master and the backup."""
-    with Site(tmp_path) as site:
+    with LocalServiceSite(tmp_path) as site:
         with site.client.inside():
             api = site.enter_context(Hetzner())
         threading.Thread(target=api.serve_forever, daemon=True).start()
@@ -59,15 +60,15 @@ def test_planned_failover_succeeds_only_if_the_provider_moves_the_address(hetzne
     api.rejected.add(number_of(backup))
     failed = master.command("failover", "VI_1")
     assert (failed.returncode, "still attached here; this node is master again" in failed.stderr) == (1, True), failed
-    site.await_holder(master)
-    backup.await_problems()
+    site.wait_for_holder(master)
+    backup.wait_for_problems()
     assert "HTTP Error 403" in backup.log()
     assert "192.0.2.80" not in removed.read_text()  # the provider has sent the clients to the master all the time
 
     api.rejected.clear()
-    assert master.command("failover", "VI_1").returncode == 0
+    master.run("failover", "VI_1")
     assert api.server == number_of(backup)
-    site.await_holder(backup)
+    site.wait_for_holder(backup)
     wait_until(lambda: "192.0.2.80" in removed.read_text(), LIMIT_S, "the monitor shows the removal")
 
 
@@ -75,14 +76,14 @@ def test_mismatch_is_corrected_and_an_unreachable_provider_moves_nothing(hetzner
     api, site, master, backup = hetzner
     api.rejected.add(number_of(master))
     api.server = number_of(backup)  # a late request of the other node
-    master.await_problems(vip_not_attached="critical")
+    master.wait_for_problems(vip_not_attached="critical")
     api.rejected.clear()
-    master.await_problems()
+    master.wait_for_problems()
     assert api.server == number_of(master)
 
     api.is_limited = True
-    master.await_problems(attachment_unknown="warning", peer_cannot_serve="warning")
-    backup.await_problems(attachment_unknown="warning")
+    master.wait_for_problems(attachment_unknown="warning", peer_cannot_serve="warning")
+    backup.wait_for_problems(attachment_unknown="warning")
     refused = master.command("failover", "--force", "VI_1")
     assert (refused.returncode, "nothing has moved" in refused.stderr) == (1, True), refused
     assert (site.holders(), backup.snapshot().vrrp.instances[0].became_master) == ([master], 0)
@@ -92,13 +93,13 @@ def test_former_master_serves_until_a_provider_that_is_down_has_moved_the_addres
     api, site, master, backup = hetzner
     api.is_limited = True
     master.stop()
-    site.await_holder(backup)
+    site.wait_for_holder(backup)
     master.start(env={"PATH": PATH, "HCLOUD_ENDPOINT": ENDPOINT})
     wait_until(master.has_vip, LIMIT_S, master.log)
     assert (api.server, master.state()) == (number_of(master), "BACKUP")
 
     api.is_limited = False
-    site.await_holder(backup)
+    site.wait_for_holder(backup)
     assert api.server == number_of(backup)
 
 
@@ -106,7 +107,7 @@ def test_late_request_of_a_second_master_is_served_and_corrected(tmp_path):
     owner, requests, script = tmp_path / "owner", tmp_path / "requests", tmp_path / "provider"
     # The request of a node that is cut off gets no response, but the provider may still act on it.
     script.write_text(f'echo "$*" >>{requests}\n[ "$*" = "attach lb1" ] || [ "$(cat {owner})" = $2 ]\n')
-    with Site(tmp_path) as site:
+    with LocalServiceSite(tmp_path) as site:
         owner.write_text(site.nodes[0].name)
         master, backup = start_nodes(site, lambda node: f"/bin/sh {script} {{}} {node.name}", {}, 3600, (150, 100))
 
@@ -117,7 +118,7 @@ def test_late_request_of_a_second_master_is_served_and_corrected(tmp_path):
         backup.host.run(program("nft"), drop)
         await_requests(f"attach {backup.name}")
         backup.host.run(program("nft"), "delete table inet t")
-        site.await_holder(master)
+        site.wait_for_holder(master)
         requests.write_text("")
         await_requests(f"check {backup.name}", 7)
         assert requests.read_text().count(f"check {master.name}") >= 4  # at most two of them are regular checks
@@ -126,7 +127,7 @@ def test_late_request_of_a_second_master_is_served_and_corrected(tmp_path):
         wait_until(lambda: "vip_attached_to_backup" in backup.problems(), LIMIT_S, backup.log)
         wait_until(lambda: backup in site.holders(), LIMIT_S, backup.log)
         owner.write_text(master.name)
-        site.await_holder(master)
+        site.wait_for_holder(master)
 
 
 @pytest.mark.full
@@ -143,7 +144,7 @@ def test_aws_example_moves_the_address_with_the_real_client(tmp_path, kind):
         "AWS_CONFIG_FILE": os.devnull,
         "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
     }
-    with Site(tmp_path) as site:
+    with LocalServiceSite(tmp_path) as site:
 
         def ec2(command, query):
             variables = (f"{name}={value}" for name, value in environment.items())
@@ -165,6 +166,6 @@ def test_aws_example_moves_the_address_with_the_real_client(tmp_path, kind):
         master, backup = start_nodes(site, lambda node: f"{command} {interfaces[node]} {address}", environment)
         assert (has_address(master), has_address(backup)) == (True, False)
         master.stop()
-        site.await_holder(backup)
+        site.wait_for_holder(backup)
         wait_until(lambda: backup.snapshot().attachments == {"VI_1": "attached"}, LIMIT_S, backup.log)
         assert has_address(backup)

@@ -1,28 +1,21 @@
 """A pair with real HAProxy: what moves the VIP, and the cause that both nodes report."""
 
-import os
 import signal
 
 import pytest
 
 from relevo.node.vrrp.heartbeat.established_master import CONFIRM_S
-from tests.conftest import program
-from tests.netns.local_service_rig import LIMIT_S, VIP, Site, WaitingClients
+from tests.netns.local_service_rig import WaitingClients, site
 from tests.releases.builds import WORKING_TREE, built_release
+from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
+
+__all__ = ["site"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 GATEWAY = "192.0.2.254"
 CLIENTS = 10
-
-
-@pytest.fixture
-def site(tmp_path):
-    program("haproxy")
-    with Site(tmp_path) as built:
-        yield built
-        assert [node.name for node in built.nodes if "Traceback" in node.log()] == []
 
 
 def start_pair(site, sources=(WORKING_TREE, WORKING_TREE)):
@@ -33,12 +26,12 @@ def start_pair(site, sources=(WORKING_TREE, WORKING_TREE)):
         node.start(cwd=source)
         node.wait_for_state(state)
     for node in site.nodes:
-        wait_until(lambda node=node: node.snapshot().balancer.directors[1:], LIMIT_S, node.log)
+        node.wait_for(lambda snapshot: snapshot.balancer.directors[1:])
     return site.nodes
 
 
 def pause_haproxy(node):
-    os.killpg(node.haproxy.pid, signal.SIGSTOP)
+    node.signal_haproxy(signal.SIGSTOP)
 
 
 def seconds_in_state(node):
@@ -61,7 +54,7 @@ def await_event(node, text):
 def test_both_nodes_report_the_result_of_the_check_and_its_evidence(site, fail, cause):
     master, backup = start_pair(site)
     fail(master)
-    site.await_holder(backup)
+    site.wait_for_holder(backup)
     for node in site.nodes:
         await_event(node, cause)
         assert "preempted" not in node.command("events", "VI_1").stdout
@@ -76,15 +69,15 @@ def test_node_with_the_clients_wins_although_the_gateway_replies_to_a_node_that_
     master, backup = start_pair(site)
     clients = WaitingClients(site.client, site.directory, CLIENTS)
     clients.await_node(master)
-    wait_until(lambda: backup.snapshot().shared_connections.get(VIP, 0) >= CLIENTS, LIMIT_S, backup.log)
+    backup.wait_for_shared(CLIENTS)
     cut_off, winner = (master, backup) if is_master_cut_off else (backup, master)
 
-    site.switch.ip(f"link set {site.port_of(cut_off.host)} nomaster")
-    wait_until(lambda: "Probed the clients of the previous master" in backup.log(), LIMIT_S, backup.log)
+    site.unplug(cut_off.host)
+    backup.wait_for_log("Probed the clients of the previous master")
     clients.await_node(winner)
     wait_until(lambda: seconds_in_state(backup) > 2 * CONFIRM_S + 1, LIMIT_S, backup.log)
-    site.switch.ip(f"link set {site.port_of(cut_off.host)} master lan")
-    assert site.await_holder() is winner
+    site.plug(cut_off.host)
+    assert site.wait_for_holder() is winner
     assert len(clients.responses()) == (2 if is_master_cut_off else 1) * CLIENTS
 
 
@@ -92,12 +85,12 @@ def test_results_of_a_main_process_that_hangs_expire(site):
     master, backup = start_pair(site)
     master.process.send_signal(signal.SIGSTOP)
     master.kill_haproxy()
-    site.await_holder(backup)
+    site.wait_for_holder(backup)
     assert site.request() == backup.name
 
     master.start_haproxy()
     master.process.send_signal(signal.SIGCONT)
-    master.await_problems()
+    master.wait_for_problems()
     assert site.holders() == [backup]
 
 
@@ -108,14 +101,14 @@ def test_pair_with_one_node_of_the_last_release_fails_over(site, released):
     sources[released] = built_release()
     first, second = start_pair(site, sources)
     first.kill_haproxy()
-    site.await_holder(second)
+    site.wait_for_holder(second)
     first.start_haproxy()
-    first.await_problems()
+    first.wait_for_problems()
 
     pause_haproxy(second)
-    site.await_holder(first)
-    os.killpg(second.haproxy.pid, signal.SIGCONT)
+    site.wait_for_holder(first)
+    second.signal_haproxy(signal.SIGCONT)
     wait_until(lambda: "tracker_fails" not in second.problems(), LIMIT_S, second.log)
 
     site.crash(first)
-    wait_until(lambda: site.request() == second.name, LIMIT_S, second.log)
+    site.wait_until_served_by(second)

@@ -5,16 +5,11 @@
 
 from __future__ import annotations
 
-import socket
-
 import pytest
 
-from relevo.planes import registry
 from tests.conformance.ending import is_reset
-from tests.netns.fullnat_pair import Session, exchange_data
-from tests.netns.local_service_rig import LIMIT_S, VIP, Site
-from tests.support.daemon import count_servers_in_plane
-from tests.support.network import FORWARDING
+from tests.support.daemon import LIMIT_S
+from tests.support.site import VIP, Site, exchange_data
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -42,76 +37,64 @@ DIRECTORS = "directors 192.0.2.1 192.0.2.2\ndirectors_key file:{key}\n"
 SERVICE = "virtual_server {vip} {port} {{\n protocol TCP\n {lines}\n real_server {server} {server_port} {{\n }}\n}}\n"
 
 
-class Pair(Site):
+class ResettingSite(Site):
     def start_with(self, plane, services, settings=DIRECTORS):
         """``services`` has the lines of each port. Return the master and the backup."""
-        if reason := registry.unavailable_reason(plane):
-            pytest.skip(f"{plane}: {reason}")
-        server = self.add_host("server")
-        self.connect(server, "inside", f"{SERVER}/24")
-        server.ip(f"route add default via {GATEWAY}")
-        with server.inside():
-            self.listener = self.enter_context(socket.create_server(("", PORT)))
-        self.listener.settimeout(LIMIT_S)
-        text = FILE.format(plane=plane, settings=settings.format(key=self._key), vip=VIP, gateway=GATEWAY)
+        self.listener = self.listen(self.add_nat_server(SERVER, GATEWAY), PORT)
+        text = FILE.format(plane=plane, settings=settings.format(key=self.key), vip=VIP, gateway=GATEWAY)
         for port, lines in services.items():
             text += SERVICE.format(vip=VIP, port=port, lines=lines, server=SERVER, server_port=PORT)
         for number, node in enumerate(self.nodes, 2):
             self.connect(node.host, "inside", f"10.84.0.{number}/24", interface="eth1")
-            node.host.set_sysctls(FORWARDING)
             node.file.write_text(text)
             node.start()
         for node in self.nodes:
-            wait_until(lambda node=node: count_servers_in_plane(node.run_dir) == len(services), LIMIT_S, node.log)
-        master = self.await_holder()
-        return master, next(node for node in self.nodes if node is not master)
+            node.wait_for_servers(len(services))
+        master = self.wait_for_holder()
+        return master, self.peer_of(master)
 
-    def open_session(self, port):
-        with self.client.inside():
-            client = self.enter_context(socket.create_connection((VIP, port), LIMIT_S))
-        session = Session(client, self.enter_context(self.listener.accept()[0]))
-        session.second.settimeout(LIMIT_S)
-        exchange_data([session])
+    def open_used_session(self, port):
+        session = self.open_session(port, self.listener)
+        exchange_data(session)
         return session
 
     def crash_when_shared(self, master, backup, count):
         wait_until(lambda: backup.snapshot().shared_connections.get(VIP) == count, LIMIT_S, master.log)
-        self.switch.ip(f"link set {self.port_of(master.host, 'eth1')} nomaster")
+        self.unplug(master.host, "eth1")
         self.crash(master)
 
 
 @pytest.fixture
-def pair(tmp_path):
-    with Pair(tmp_path) as built:
+def site(tmp_path):
+    with ResettingSite(tmp_path, forwarding=True) as built:
         yield built
 
 
-@pytest.mark.parametrize("plane", ["ebpf", "ipvs", "proxy"])
-def test_idle_client_is_reset_after_a_crash_only_with_the_keyword(pair, plane):
-    master, backup = pair.start_with(plane, {PORT: "lb_kind NAT\nreset_connections", OTHER_PORT: "lb_kind NAT"})
-    without_keyword, with_keyword = pair.open_session(OTHER_PORT), pair.open_session(PORT)
-    pair.crash_when_shared(master, backup, 1)
+def test_idle_client_is_reset_after_a_crash_only_with_the_keyword(site, plane):
+    master, backup = site.start_with(plane, {PORT: "lb_kind NAT\nreset_connections", OTHER_PORT: "lb_kind NAT"})
+    without_keyword, with_keyword = site.open_used_session(OTHER_PORT), site.open_used_session(PORT)
+    site.crash_when_shared(master, backup, 1)
     wait_until(lambda: is_reset(with_keyword.first), LIMIT_S, backup.log)
-    wait_until(lambda: "1 of 1 confirmed" in backup.log(), LIMIT_S, backup.log)
+    backup.wait_for_log("1 of 1 confirmed")
     assert not is_reset(without_keyword.first)
 
 
-@pytest.mark.parametrize("plane", ["ebpf", "ipvs", "proxy"])
-def test_idle_client_is_reset_after_a_planned_failover_without_directors(pair, plane):
-    master, _ = pair.start_with(plane, {PORT: "lb_kind NAT\nreset_connections"}, settings="")
-    session = pair.open_session(PORT)
-    assert master.command("failover", "VI_1").returncode == 0
+def test_idle_client_is_reset_after_a_planned_failover_without_directors(site, plane):
+    master, _ = site.start_with(plane, {PORT: "lb_kind NAT\nreset_connections"}, settings="")
+    session = site.open_used_session(PORT)
+    master.run("failover", "VI_1")
     wait_until(lambda: is_reset(session.first), LIMIT_S, master.log)
 
 
-def test_connection_that_sync_has_transferred_is_not_reset(pair):
+@pytest.mark.usefixtures("ebpf")
+def test_connection_that_sync_has_transferred_is_not_reset(site):
     lines = "lb_kind FULLNAT\nreset_connections"
     sync = DIRECTORS + "lvs_sync_daemon eth0 VI_1\nlvs_sync_key file:{key}"
-    master, backup = pair.start_with("ebpf", {PORT: f"{lines}\nladdr_group_name gateway", OTHER_PORT: lines}, sync)
-    wait_until(lambda: backup.snapshot().balancer.sync.in_sync, LIMIT_S, backup.log)
-    transferred, lost = pair.open_session(PORT), pair.open_session(OTHER_PORT)
+    master, backup = site.start_with("ebpf", {PORT: f"{lines}\nladdr_group_name gateway", OTHER_PORT: lines}, sync)
+    backup.wait_for_sync()
+    transferred, lost = site.open_used_session(PORT), site.open_used_session(OTHER_PORT)
     wait_until(lambda: f"{VIP}:{PORT}" in backup.command("connections").stdout, LIMIT_S, backup.log)
-    pair.crash_when_shared(master, backup, 2)
+    site.crash_when_shared(master, backup, 2)
     wait_until(lambda: is_reset(lost.first), LIMIT_S, backup.log)
-    wait_until(lambda: "1 of 1 confirmed" in backup.log(), LIMIT_S, backup.log)
-    exchange_data([transferred])
+    backup.wait_for_log("1 of 1 confirmed")
+    exchange_data(transferred)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.netns.local_service_rig import LIMIT_S, VIP, Site
-from tests.support.waiting import wait_until
+from tests.support.site import VIP, Site
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -13,7 +12,7 @@ FILE = f"vrrp_instance VI_1 {{\n virtual_router_id 51\n advert_int 0.1\n version
 
 
 def test_instance_starts_when_the_address_arrives_and_ignores_edits_of_the_file(tmp_path):
-    with Site(tmp_path, count=1) as site:
+    with Site(tmp_path, nodes=1) as site:
         (node,) = site.nodes
         node.host.ip("address flush dev eth0")
         node.file.write_text(FILE)
@@ -25,10 +24,10 @@ def test_instance_starts_when_the_address_arrives_and_ignores_edits_of_the_file(
         assert f"interface on the subnet of {VIP} does not exist" in node.snapshot().vrrp.instances[0].faults[0]
         node.file.write_text(FILE.replace(VIP, "192.0.2.81"))
         node.host.ip(f"address add {node.address}/24 dev eth0")
-        wait_until(node.has_vip, LIMIT_S, node.log)
-        node.await_problems()
+        site.wait_for_holder()
+        node.wait_for_problems()
 
         node.file.write_text(FILE)
-        assert node.command("reload").returncode == 0
+        node.run("reload")
         (instance,) = node.snapshot().vrrp.instances
         assert (instance.interface, instance.state, instance.became_master) == ("eth0", "MASTER", 1)

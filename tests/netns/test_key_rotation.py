@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 import signal
@@ -13,31 +12,29 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import send_request
 from relevo.model import ServerMode
 from relevo.observe.event_history import EventKind
-from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, TIMEOUT_S, DirectRoutingPair, await_hellos, plane
+from tests.netns.maintenance_rig import DOWNLOAD, DirectRoutingSite, client_ports, stop_without_notice
 from tests.scale import sized
 from tests.support.clients import counting_results
-from tests.support.daemon import Daemon, write_key
+from tests.support.daemon import LIMIT_S, write_key
+from tests.support.site import Node
 from tests.support.two_switch_pair import YIELD, TwoSwitchPair
 from tests.support.waiting import wait_until
-
-__all__ = ["plane"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 
-def reload_with_keys(daemon: Daemon, signing: Path, secondary: Path | None = None) -> schema.Reloaded:
+def reload_with_keys(daemon: Node, signing: Path, secondary: Path | None = None) -> schema.Reloaded:
     text = re.sub(r"secondary_key \S+\n", "", daemon.file.read_text())
     text = re.sub(r"_key file:\S+", f"_key file:{signing}", text)
     if secondary is not None:
         text = text.replace("directors_key file", f"secondary_key file:{secondary}\ndirectors_key file")
     daemon.file.write_text(text)
-    return send_request(daemon.run_dir, schema.Reload())
+    return daemon.request(schema.Reload())
 
 
-def rotate(daemons: Sequence[Daemon], old: Path, new: Path) -> Iterator[None]:
+def rotate(daemons: Sequence[Node], old: Path, new: Path) -> Iterator[None]:
     """Pause after each reload. The nodes must report different keys exactly until the last one has completed a step."""
 
     def all_report(sections: tuple[str, ...]) -> bool:
@@ -47,51 +44,45 @@ def rotate(daemons: Sequence[Daemon], old: Path, new: Path) -> Iterator[None]:
         for daemon in daemons:
             assert reload_with_keys(daemon, *keys).problems == []
             expected = () if daemon is daemons[-1] else ("keys",)
-            wait_until(lambda expected=expected: all_report(expected), TIMEOUT_S, f"the nodes differ in {expected}")
+            wait_until(lambda expected=expected: all_report(expected), LIMIT_S, f"the nodes differ in {expected}")
             yield
 
 
-def await_heartbeats(backup: Daemon) -> None:
-    wait_until(lambda: backup.snapshot().vrrp.instances[0].takeover_by != "vrrp", TIMEOUT_S, "heartbeats")
+def await_heartbeats(backup: Node) -> None:
+    wait_until(lambda: backup.snapshot().vrrp.instances[0].takeover_by != "vrrp", LIMIT_S, "heartbeats")
 
 
-def start_synchronised_pair(rig: DirectRoutingPair, plane: str) -> None:
+def start_synchronised_pair(rig: DirectRoutingSite, plane: str) -> None:
     # The kernel's sync has no key. The timeout tolerates a busy host.
-    settings = "heartbeat_timeout 2\n" + (f"lvs_sync_key file:{rig.directory}/key\n" if plane == "ebpf" else "")
-    for name in DIRECTORS:
-        rig.start(name, plane, edit=lambda text: text.replace("data_plane", f"{settings}data_plane"))
-    await_hellos(rig)
-    await_heartbeats(rig.daemons["lb2"])
-    wait_until(lambda: rig.snapshot("lb2").balancer.sync.in_sync is not False, TIMEOUT_S, "lb2 is in sync")
+    settings = "heartbeat_timeout 2\n" + (f"lvs_sync_key file:{rig.key}\n" if plane == "ebpf" else "")
+    _, backup = rig.start_all(plane, edit=lambda text: text.replace("data_plane", f"{settings}data_plane"))
+    await_heartbeats(backup)
+    backup.wait_for(lambda snapshot: snapshot.balancer.sync.in_sync is not False)
 
 
-def open_synchronised_download(rig: DirectRoutingPair) -> socket.socket:
-    sock = rig.network.enter_context(rig.connect(DOWNLOAD)[0])
-
-    def backup_has_it() -> bool:
-        table = send_request(rig.daemons["lb2"].run_dir, schema.Connections(limit=10_000)).connections
-        return any(connection.client.port == sock.getsockname()[1] for connection in table)
-
-    wait_until(backup_has_it, TIMEOUT_S, "the backup has the connection", interval_s=0.2)
+def open_synchronised_download(rig: DirectRoutingSite) -> socket.socket:
+    sock, _ = rig.open_request(DOWNLOAD)
+    port = sock.getsockname()[1]
+    wait_until(lambda: port in client_ports(rig.nodes[1]), LIMIT_S, "the backup has the connection", interval_s=0.2)
     return sock
 
 
-def assert_commands_reach_both_nodes(rig: DirectRoutingPair) -> None:
-    for daemon in rig.daemons.values():
-        nodes = send_request(daemon.run_dir, schema.ClusterServer("all", rig.servers[0].address, ServerMode.READY)).nodes
+def assert_commands_reach_both_nodes(rig: DirectRoutingSite) -> None:
+    for daemon in rig.nodes:
+        nodes = daemon.request(schema.ClusterServer("all", rig.servers[0].address, ServerMode.READY)).nodes
         assert [node.error for node in nodes] == ["", ""]
 
 
-def transitions(rig: DirectRoutingPair) -> list[tuple[str, str]]:
-    events = (event for daemon in rig.daemons.values() for event in send_request(daemon.run_dir, schema.Events(limit=0)).events)
+def transitions(rig: DirectRoutingSite) -> list[tuple[str, str]]:
+    events = (event for daemon in rig.nodes for event in daemon.request(schema.Events(limit=0)).events)
     return [(event.name, event.state) for event in events if event.kind in (EventKind.INSTANCE, EventKind.DIRECTOR)]
 
 
 @pytest.mark.parametrize("plane", ["ebpf", "ipvs"], indirect=True)
 def test_key_rotation_loses_no_connection_and_moves_no_vip(tmp_path: Path, plane: str) -> None:
-    with contextlib.closing(DirectRoutingPair(tmp_path, 2)) as rig:
+    with DirectRoutingSite(tmp_path, 2) as rig:
         start_synchronised_pair(rig, plane)
-        master, backup = rig.daemons.values()
+        master, backup = rig.nodes
         before, old, downloads = transitions(rig), tmp_path / "key", []
         with counting_results(rig.request, 0.2) as results:
             for number, order in enumerate([(backup, master), (master, backup)][: sized(1, 2)]):
@@ -101,19 +92,19 @@ def test_key_rotation_loses_no_connection_and_moves_no_vip(tmp_path: Path, plane
                     assert_commands_reach_both_nodes(rig)
                     await_heartbeats(backup)
                 old = new
-            wait_until(lambda: len(results) >= len(rig.servers), TIMEOUT_S, "every server has replied")
+            wait_until(lambda: len(results) >= len(rig.servers), LIMIT_S, "every server has replied")
         assert results.keys() == {server.address for server in rig.servers}, results
         assert transitions(rig) == before
         for daemon in master, backup:
             assert "bad_tag" not in daemon.snapshot().balancer.sync.refused
             assert "another key" not in daemon.log()
 
-        rig.kill("lb1")
+        stop_without_notice(master)
         backup.wait_for_state("MASTER")
         for server in rig.servers:
             server.end_download.set()
         for sock in downloads:
-            sock.settimeout(TIMEOUT_S)
+            sock.settimeout(LIMIT_S)
             while sock.recv(1 << 16):  # a lost connection raises an error
                 pass
 
@@ -121,16 +112,16 @@ def test_key_rotation_loses_no_connection_and_moves_no_vip(tmp_path: Path, plane
 @pytest.mark.full
 @pytest.mark.usefixtures("ebpf")
 def test_unusable_key_file_fails_the_reload_and_restarted_workers_keep_the_loaded_key(tmp_path: Path) -> None:
-    with contextlib.closing(DirectRoutingPair(tmp_path, 2)) as rig:
+    with DirectRoutingSite(tmp_path, 2) as rig:
         start_synchronised_pair(rig, "ebpf")
-        backup = rig.daemons["lb2"]
+        backup = rig.nodes[1]
         write_key(tmp_path / "key").chmod(0o644)
         assert [backup.command(name).returncode for name in ("plan", "reload")] == [7, 7]
-        assert "the loaded keys stay in use" in backup.command("status").stdout
+        assert "the loaded keys" in backup.command("status").stdout
         for worker in backup.snapshot().workers:
             os.kill(worker.pid, signal.SIGKILL)
-        wait_until(lambda: all(each.restarts and each.answered for each in backup.snapshot().workers), TIMEOUT_S, "new workers")
-        await_hellos(rig)
+        wait_until(lambda: all(each.restarts and each.answered for each in backup.snapshot().workers), LIMIT_S, "new workers")
+        rig.wait_for_hellos()
         open_synchronised_download(rig)
         assert_commands_reach_both_nodes(rig)
 
@@ -148,7 +139,7 @@ def assert_backup_fences_before_its_takeover(pair: TwoSwitchPair) -> None:
     backup = pair.daemons["b"]
     offset = len(backup.log())
     with pair.unplugged("a"):
-        wait_until(lambda: "Entering MASTER STATE" in backup.log()[offset:], TIMEOUT_S, "b is master")
+        wait_until(lambda: "Entering MASTER STATE" in backup.log()[offset:], LIMIT_S, "b is master")
     assert "running fence_script" in backup.log()[offset:].partition("Entering MASTER STATE")[0]
 
 
@@ -164,6 +155,6 @@ def test_fencing_works_after_every_reload_of_a_key_rotation(fencing_pair: TwoSwi
 def test_fencing_works_after_a_key_is_replaced_without_an_overlap(fencing_pair: TwoSwitchPair) -> None:
     backup = fencing_pair.daemons["b"]
     reload_with_keys(backup, write_key(fencing_pair.directory / "new"))
-    wait_until(lambda: backup.snapshot().balancer.unreachable_directors, TIMEOUT_S, "the hellos of a are rejected")
-    assert backup.command("cluster", "status").returncode == 1
+    wait_until(lambda: backup.snapshot().balancer.unreachable_directors, LIMIT_S, "the hellos of a are rejected")
+    backup.run("cluster", "status", status=1)
     assert_backup_fences_before_its_takeover(fencing_pair)

@@ -11,31 +11,15 @@ import pytest
 
 from tests.conftest import program
 from tests.interop.firewalls.programs import install_kubernetes
-from tests.netns.local_service_rig import LIMIT_S, VIP, Site, documented
+from tests.netns.local_service_rig import documented, site
+from tests.support.daemon import LIMIT_S
+from tests.support.site import VIP
 from tests.support.waiting import wait_until
 from tests.unit.docs.code_blocks import ROOT
 
+__all__ = ["site"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
-
-
-@pytest.fixture
-def site(tmp_path):
-    program("haproxy")
-    with Site(tmp_path) as built:
-        yield built
-
-
-def start_pair(site, bind=""):
-    """Return the master and the backup."""
-    for node in site.nodes:
-        node.start_haproxy(bind)
-    site.start()
-    master = site.await_holder()
-    return master, next(node for node in site.nodes if node is not master)
-
-
-def await_client(site, node):
-    wait_until(lambda: site.request() == node.name, LIMIT_S, node.log)
 
 
 def test_guide_shows_the_example():
@@ -43,35 +27,35 @@ def test_guide_shows_the_example():
 
 
 def test_vip_follows_the_working_haproxy_and_stays_if_there_is_none(site):
-    first, second = start_pair(site)
-    first.await_problems()
-    os.killpg(first.haproxy.pid, signal.SIGSTOP)
-    await_client(site, second)
-    second.await_problems(peer_cannot_serve="warning")
+    first, second = site.start_with_haproxy()
+    first.wait_for_problems()
+    first.signal_haproxy(signal.SIGSTOP)
+    site.wait_until_served_by(second)
+    second.wait_for_problems(peer_cannot_serve="warning")
     lines = second.command("status").stdout.splitlines()
     assert lines[1].startswith(f"{first.name}  BACKUP  heartbeats ok  haproxy: down (timeout")
     assert [line for line in lines if len(line) > 80 and str(second.file) not in line] == []
     assert second.command("failover", "VI_1").returncode == second.command("cluster", "status").returncode == 1
 
     second.kill_haproxy()
-    second.await_problems(tracker_fails="critical", peer_cannot_serve="warning")
+    second.wait_for_problems(tracker_fails="critical", peer_cannot_serve="warning")
     assert site.holders() == [second]
-    os.killpg(first.haproxy.pid, signal.SIGCONT)
-    await_client(site, first)
+    first.signal_haproxy(signal.SIGCONT)
+    site.wait_until_served_by(first)
 
 
 def test_master_reports_a_service_that_listens_only_on_the_loopback_address(site):
-    master, backup = start_pair(site, "127.0.0.1")
-    master.await_problems(vip_not_served="critical")
+    master, backup = site.start_with_haproxy("127.0.0.1")
+    master.wait_for_problems(vip_not_served="critical")
     assert (site.holders(), backup.problems()) == ([master], {})
 
 
 def test_backup_whose_service_does_not_listen_on_the_vip_is_reported_and_refused(site):
-    master, backup = start_pair(site)
+    master, backup = site.start_with_haproxy()
     backup.kill_haproxy()
     backup.start_haproxy("127.0.0.1")
-    backup.await_problems(cannot_serve="warning")
-    master.await_problems(peer_cannot_serve="warning")
+    backup.wait_for_problems(cannot_serve="warning")
+    master.wait_for_problems(peer_cannot_serve="warning")
     refused = master.command("failover", "VI_1")
     assert (refused.returncode, f"could not serve TCP {VIP}:80" in refused.stderr) == (1, True), refused
 
@@ -79,30 +63,26 @@ def test_backup_whose_service_does_not_listen_on_the_vip_is_reported_and_refused
 def test_checked_port_that_only_one_firewall_closes_is_reported(site):
     chain = "add table inet t; add chain inet t input { type filter hook input priority 0; }"
     close = f"{chain}; add rule inet t input iif eth0 ip saddr != {VIP} tcp dport 80 drop"
-    master, backup = start_pair(site)
+    master, backup = site.start_with_haproxy()
     master.host.run(program("nft"), close)
-    master.await_problems(firewall_conflict="warning")
+    master.wait_for_problems(firewall_conflict="warning")
     backup.host.run(program("nft"), close)
-    master.await_problems()  # clients may use another port
+    master.wait_for_problems()  # clients may use another port
     master.host.run(program("nft"), "delete table inet t")
-    backup.await_problems(cannot_serve="warning")
-    master.await_problems(peer_cannot_serve="warning")
-    assert master.command("failover", "VI_1").returncode == 1
+    backup.wait_for_problems(cannot_serve="warning")
+    master.wait_for_problems(peer_cannot_serve="warning")
+    master.run("failover", "VI_1", status=1)
 
 
 def test_reloads_and_a_crash_of_the_checker_move_nothing(site):
-    master, backup = start_pair(site)
-
-    def checker():
-        return next(worker.pid for worker in master.snapshot().workers if worker.role == "checker")
-
-    killed = checker()
+    master, backup = site.start_with_haproxy()
+    killed = master.worker_pid("checker")
     os.kill(killed, signal.SIGKILL)
-    wait_until(lambda: checker() != killed, LIMIT_S, master.log)
+    wait_until(lambda: master.worker_pid("checker") != killed, LIMIT_S, master.log)
     master.reload_haproxy()
     # A regular expression needs a library, so the checker process is replaced.
     master.file.write_text(master.file.read_text().replace("path /health", "path /health\nregex OK"))
-    assert master.command("reload").returncode == 0
+    master.run("reload")
     unreadable = "vrrp_script haproxy {\nREDIS_CHECK {\npassword_file /missing\n}\npasses_on all_nodes\n}\n"
     master.file.write_text(site.configuration(master, unreadable))
     master.command("reload")
@@ -110,27 +90,22 @@ def test_reloads_and_a_crash_of_the_checker_move_nothing(site):
     assert (site.holders(), backup.snapshot().vrrp.instances[0].became_master) == ([master], 0)
 
     master.file.write_text(site.configuration(master))
-    assert master.command("reload").returncode == 0
-    master.await_problems()
+    master.run("reload")
+    master.wait_for_problems()
     master.kill_haproxy()
-    await_client(site, backup)
+    site.wait_until_served_by(backup)
 
 
-def test_role_of_a_script_is_critical_on_no_node_and_on_two(site, tmp_path):
+def test_role_of_a_script_is_critical_on_no_node_and_on_two(site):
     first, second = site.nodes
+    site.start_with_script("primary", "-e", "interval 0.2\npasses_on one_node")
+    second.wait_for_problems(no_node_with_role="critical")
+    (second.directory / "primary").touch()
+    site.wait_for_holder(second)
     for node in site.nodes:
-        tracker = (
-            f'vrrp_script primary {{\nscript "/usr/bin/test -e {node.directory}/role"\ninterval 0.2\npasses_on one_node\n}}\n'
-        )
-        node.file.write_text(site.configuration(node, tracker))
-        node.start()
-    second.await_problems(no_node_with_role="critical")
-    (second.directory / "role").touch()
-    site.await_holder(second)
-    for node in site.nodes:
-        node.await_problems()
+        node.wait_for_problems()
     assert first.command("status").stdout.startswith("lb1  STANDBY  this node      primary: other role")
-    (first.directory / "role").touch()
+    (first.directory / "primary").touch()
     for node in site.nodes:
         wait_until(lambda node=node: node.problems().get("several_nodes_with_role") == "critical", LIMIT_S, node.log)
 
@@ -142,8 +117,8 @@ def test_vip_follows_a_ready_kubernetes_api_server(site, tmp_path):
     urls = [f"--{option}-client-urls=http://192.0.2.50:2379" for option in ("listen", "advertise")]
     site.client.start([program("etcd"), *urls], cwd=tmp_path)
     site.start(documented("vrrp_script apiserver"))
-    early = site.await_holder()  # kubeadm needs the VIP before the first server runs
-    (other,) = (node for node in site.nodes if node is not early)
+    early = site.wait_for_holder()  # kubeadm needs the VIP before the first server runs
+    other = site.peer_of(early)
 
     def start_server(node):
         options = ["--etcd-servers=http://192.0.2.50:2379", f"--cert-dir={node.directory}", f"--advertise-address={node.address}"]
@@ -152,23 +127,20 @@ def test_vip_follows_a_ready_kubernetes_api_server(site, tmp_path):
         return node.host.start([apiserver, *options, "--service-cluster-ip-range=10.96.0.0/24"])
 
     server = start_server(other)
-    site.await_holder(other)
+    site.wait_for_holder(other)
     start_server(early)
-    other.await_problems()
+    other.wait_for_problems()
     server.kill()
-    site.await_holder(early)
+    site.wait_for_holder(early)
     assert site.client.run(program("curl"), "-sk", "--noproxy", "*", f"https://{VIP}:6443/readyz") == "ok"
 
 
 def test_failover_to_a_node_whose_weighted_script_fails_is_refused(site):
-    for node in site.nodes:
-        tracker = f'vrrp_script chk {{\nscript "/usr/bin/test ! -e {node.directory}/down"\nweight -20\n}}\n'
-        node.file.write_text(site.configuration(node, tracker))
-        node.start()
-    master = site.await_holder()
-    (backup,) = (node for node in site.nodes if node is not master)
-    (backup.directory / "down").touch()
-    master.await_problems(peer_cannot_serve="warning")
+    site.start_with_script("chk", "! -e", "weight -20")
+    master = site.wait_for_holder()
+    backup = site.peer_of(master)
+    (backup.directory / "chk").touch()
+    master.wait_for_problems(peer_cannot_serve="warning")
     refused = master.command("failover", "VI_1")
     assert (refused.returncode, f"chk passes here, but fails on peer {backup.name}" in refused.stderr) == (1, True), refused
 

@@ -31,6 +31,11 @@ def built_release(commit: str = RELEASE) -> Path:
     return source
 
 
+def program_of(source: Path) -> tuple[str, ...]:
+    """Return the command that runs Relevo from ``WORKING_TREE`` or from a ``built_release``."""
+    return "env", f"--chdir={source}", sys.executable, "-m", "relevo"
+
+
 def released_package(commit: str = RELEASE) -> Path:
     """Return the Debian package that the release's own script builds. Unlike ``built_release``, it has its own dependencies."""
     directory = ROOT / "build" / "releases" / f"{commit}-deb"

@@ -15,17 +15,20 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import re
+import select
 import socket
 import subprocess
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
+from relevo.api import schema
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.model.snapshot import Snapshot
 from relevo.observe.health import health_of
-from tests.support.daemon import LIMIT_S, RELEVO, Daemon, count_servers_in_plane, write_key
+from tests.support.daemon import LIMIT_S, RELEVO, Daemon, write_key
 from tests.support.network import FORWARDING, NO_ARP_FOR_LOOPBACK, Host, Network
 from tests.support.socket_thread import socket_thread
 from tests.support.waiting import wait_for_value, wait_until
@@ -39,6 +42,20 @@ CLIENT_NUMBER, VIP_NUMBER = 50, 80
 
 def family_of(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
+class Session(NamedTuple):
+    """The two sockets of a connection. ``first`` sends first."""
+
+    first: socket.socket
+    second: socket.socket
+
+
+def exchange_data(*sessions: Session) -> None:
+    for first, second in sessions:
+        for sender, receiver in ((first, second), (second, first)):
+            sender.sendall(b"x")
+            assert receiver.recv(1) == b"x"
 
 
 class Node(Daemon):
@@ -94,6 +111,12 @@ class Node(Daemon):
             return {problem.kind.value: problem.level.value for problem in health_of(self.snapshot()).problems}
         return None
 
+    def worker_pid(self, role: str) -> int:
+        return next(worker.pid for worker in self.snapshot().workers if worker.role == role)
+
+    def request(self, request: schema.Request, limit_s: float = LIMIT_S) -> Any:
+        return send_request(self.run_dir, request, limit_s)
+
     def run(self, *words: str, status: int = 0) -> str:
         """Run a ``relevo`` command that must exit with ``status``, and return its standard output."""
         done = self.command(*words)
@@ -125,7 +148,7 @@ class Node(Daemon):
 
     def wait_for_servers(self, count: int) -> None:
         """Wait until the data plane has exactly this number of real servers."""
-        self.wait_for(lambda _: count_servers_in_plane(self.run_dir) == count)
+        self.wait_for(lambda snapshot: sum(server.in_plane for server in snapshot.balancer.servers) == count)
 
     def wait_for_sync(self) -> None:
         """Wait until this backup has all connections of its master."""
@@ -170,12 +193,19 @@ class Site(Network):
     node_type = Node
 
     def __init__(
-        self, directory: Path, nodes: int = 2, *, subnet: str = SUBNET, forwarding: bool = False, has_client: bool = True
+        self,
+        directory: Path,
+        nodes: int = 2,
+        *,
+        subnet: str = SUBNET,
+        vip: str = "",
+        forwarding: bool = False,
+        has_client: bool = True,
     ) -> None:
         super().__init__()
         self.directory = directory
         self.subnet = ipaddress.ip_network(subnet)
-        self.vip = self.address(VIP_NUMBER)
+        self.vip = vip or self.address(VIP_NUMBER)
         self.key = write_key(directory / "key")
         self.nodes: list[Node] = []
         self._node_sysctls = dict(FORWARDING) if forwarding else {}
@@ -239,6 +269,14 @@ class Site(Network):
         """Connect the client to the site's VIP, or to another one."""
         with self.client.inside():
             return self.enter_context(socket.create_connection((vip or self.vip, port), timeout_s))
+
+    def open_session(self, port: int, *listeners: socket.socket) -> Session:
+        """Connect the client to the VIP, and accept the connection from the listener that receives it."""
+        client = self.open_connection(port)
+        (listener,), _, _ = select.select(listeners, [], [], LIMIT_S)
+        server = self.enter_context(listener.accept()[0])
+        server.settimeout(LIMIT_S)
+        return Session(client, server)
 
     # -- the cluster -----------------------------------------------------------------------------------------------------
 

@@ -13,15 +13,16 @@ from typing import Any, NamedTuple
 from pg8000.native import Connection, Error
 
 from tests.interop.databases.servers import LIMIT_S, PASSWORD, USER, Server
-from tests.netns.maintenance_rig import VIP, DirectRoutingPair
+from tests.netns.maintenance_rig import VIP, DirectRoutingSite
 from tests.support.clients import repeating
+from tests.support.site import Node
 from tests.support.waiting import wait_until
 from tests.unit.docs.code_blocks import database_services
 
 WRITE_INTERVAL_S, CLIENT_TIMEOUT_S = 0.05, 2.0
 
 
-def start_example(rig: DirectRoutingPair, node: str, plane: str, marker: str) -> None:
+def start_example(rig: DirectRoutingSite, node: Node, plane: str, marker: str) -> None:
     """Start a node with the first example that has this text. The rig has its own instance, addresses and credentials."""
     example = database_services(marker)
     (password := rig.directory / "password").touch(0o600)
@@ -33,12 +34,12 @@ def start_example(rig: DirectRoutingPair, node: str, plane: str, marker: str) ->
 
 
 @contextlib.contextmanager
-def database_servers(rig: DirectRoutingPair, kind: type[Server]) -> Iterator[list[Any]]:
+def database_servers(rig: DirectRoutingSite, kind: type[Server]) -> Iterator[list[Any]]:
     """Start a server on each host of the rig; the first is the primary."""
     with contextlib.ExitStack() as stack:
         servers: list[Server] = []
         for host in rig.servers:
-            inside = partial(rig.network.inside, host.address)
+            inside = partial(rig.inside, host.address)
             servers.append(stack.enter_context(kind(host.address, primary=servers[0] if servers else None, inside=inside)))
         yield servers
 
@@ -68,11 +69,11 @@ class Write(NamedTuple):
 class WritingClient(contextlib.ExitStack):
     """Opens a connection for each write. ``reached`` has the server of every connection, even if its write has failed."""
 
-    def __init__(self, rig: DirectRoutingPair, port: int, write: Callable[[socket.socket, str], Iterator[str]]) -> None:
+    def __init__(self, rig: DirectRoutingSite, port: int, write: Callable[[socket.socket, str], Iterator[str]]) -> None:
         super().__init__()
         self.reached: list[str] = []
         self.acknowledged: list[Write] = []
-        self._host = rig.network.hosts["client"]
+        self._host = rig.hosts["client"]
         self._port = port
         self._write = write
         self._values = (f"{port}-{number}" for number in itertools.count())

@@ -13,7 +13,7 @@ from relevo.model.problem_kinds import Kind
 from tests.conftest import program
 from tests.interop.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres
 from tests.interop.databases.servers import LIMIT_S, PASSWORD, USER, Galera, Patroni, patroni_settings
-from tests.netns.maintenance_rig import VIP, DirectRoutingPair
+from tests.netns.maintenance_rig import VIP, DirectRoutingSite
 from tests.netns.server_roles import await_state
 from tests.support.waiting import wait_until
 
@@ -34,18 +34,18 @@ class GuidePatroni(Patroni):
 
 def test_clients_follow_a_patroni_switchover(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(contextlib.closing(DirectRoutingPair(tmp_path, 2)))
+        rig = stack.enter_context(DirectRoutingSite(tmp_path, 2))
         urls = [f"--{option}-client-urls=http://{ETCD}" for option in ("listen", "advertise")]
-        with rig.network.inside("client"):
+        with rig.inside("client"):
             stack.callback(stack.enter_context(subprocess.Popen([program("etcd"), *urls], cwd=tmp_path)).kill)
         first, second = stack.enter_context(database_servers(rig, GuidePatroni))
         first.run("CREATE TABLE writes (value text)")
-        start_example(rig, "lb1", "ebpf", "HTTP_GET")
+        start_example(rig, rig.nodes[0], "ebpf", "HTTP_GET")
         client = stack.enter_context(contextlib.closing(WritingClient(rig, first.port, write_postgres)))
         client.await_writes(5, first.address)
         wait_until(lambda: first.switch_to(second), LIMIT_S, "Patroni switches over")
         client.await_writes(20, second.address)
-        await_state(rig, "lb1", [second.address])
+        await_state(rig.nodes[0], [second.address])
         assert client.successive_servers() == [first.address, second.address]
 
 
@@ -57,15 +57,15 @@ def test_galera_sessions_survive_a_backup_lock_and_end_when_a_preferred_node_ret
         return None
 
     def session_on(server: Galera, *kinds: Kind) -> pymysql.Connection:
-        await_state(rig, "lb1", [server.address], *kinds)
-        with rig.network.inside("client"):
+        await_state(rig.nodes[0], [server.address], *kinds)
+        with rig.inside("client"):
             session = pymysql.connect(host=VIP, user=USER, password=PASSWORD.encode())
         assert node_of(session) == server.address
         return session
 
     on_backups = Kind.SERVICE_ON_BACKUP_SERVERS
-    with contextlib.closing(DirectRoutingPair(tmp_path, 3)) as rig, database_servers(rig, Galera) as (first, second, third):
-        start_example(rig, "lb1", "ebpf", "MYSQL_CHECK")
+    with DirectRoutingSite(tmp_path, 3) as rig, database_servers(rig, Galera) as (first, second, third):
+        start_example(rig, rig.nodes[0], "ebpf", "MYSQL_CHECK")
         for server in (first, second):
             server.run("SET GLOBAL read_only = ON")
         on_third = session_on(third, on_backups)

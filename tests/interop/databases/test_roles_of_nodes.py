@@ -11,7 +11,8 @@ import pytest
 
 from tests.conftest import program
 from tests.interop.databases.servers import PASSWORD, Patroni, Redis, patroni_settings
-from tests.netns.local_service_rig import LIMIT_S, Site, documented
+from tests.netns.local_service_rig import LocalServiceSite, documented
+from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -41,20 +42,20 @@ def start_servers(site, kind):
 
 
 def test_vip_follows_the_redis_primary_and_a_dead_replica_is_a_problem(tmp_path):
-    with Site(tmp_path) as site:
+    with LocalServiceSite(tmp_path) as site:
         first, second = site.nodes
         servers = start_servers(site, LocalRedis)
         (password := tmp_path / "password").touch(0o600)
         password.write_text(PASSWORD)
         site.start(documented("REDIS_CHECK").replace("/etc/relevo/check.password", str(password)))
-        site.await_holder(first)
+        site.wait_for_holder(first)
         for node in site.nodes:
-            node.await_problems()
+            node.wait_for_problems()
         servers[first].kill()
-        second.await_problems(no_node_with_role="critical")
+        second.wait_for_problems(no_node_with_role="critical")
         servers[second].run("REPLICAOF NO ONE")
-        site.await_holder(second)
-        second.await_problems(peer_cannot_serve="warning")
+        site.wait_for_holder(second)
+        second.wait_for_problems(peer_cannot_serve="warning")
 
 
 def is_primary(server):
@@ -94,16 +95,16 @@ def watch_switchover(site, servers, old, new):
 
 @pytest.mark.full
 def test_vip_follows_patroni_through_its_switchovers(tmp_path, record_property):
-    with Site(tmp_path, 3) as site:
+    with LocalServiceSite(tmp_path, 3) as site:
         urls = [f"--{option}-client-urls=http://{ETCD}" for option in ("listen", "advertise")]
         site.client.start([program("etcd"), *urls], cwd=tmp_path)
         servers = start_servers(site, LocalPatroni)
         site.start(documented("path /primary"))
-        old = site.await_holder(site.nodes[0])
+        old = site.wait_for_holder(site.nodes[0])
         times = []
         for number in range(SWITCHOVERS):
             for node in site.nodes:
-                node.await_problems()
+                node.wait_for_problems()
             new = site.nodes[(number + 1) % len(site.nodes)]
             for replica in (node for node in site.nodes if node is not old):
                 await_streaming(servers[replica], old.address)

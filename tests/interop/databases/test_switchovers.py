@@ -13,7 +13,7 @@ from relevo.observe.health import health_of
 from tests.conftest import program
 from tests.interop.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres, write_redis
 from tests.interop.databases.servers import LIMIT_S, Postgres, Redis, Server
-from tests.netns.maintenance_rig import DIRECTORS, DirectRoutingPair
+from tests.netns.maintenance_rig import DirectRoutingSite, stop_without_notice
 from tests.netns.server_roles import await_state
 from tests.support.waiting import wait_until
 
@@ -33,17 +33,17 @@ def switch_over(primary: Server, replica: Postgres | Redis, *, crashes: bool) ->
     replica.promote()
 
 
-def await_healthy(rig: DirectRoutingPair, primary: Server, client: WritingClient) -> None:
+def await_healthy(rig: DirectRoutingSite, primary: Server, client: WritingClient) -> None:
     client.await_writes(10, primary.address)
-    for node in DIRECTORS:
-        await_state(rig, node, [primary.address])
-        wait_until(lambda node=node: not health_of(rig.snapshot(node)).problems, LIMIT_S, f"{node} is healthy")
+    for node in rig.nodes:
+        await_state(node, [primary.address])
+        wait_until(lambda node=node: not health_of(node.snapshot()).problems, LIMIT_S, f"{node.name} is healthy")
 
 
 @pytest.mark.parametrize(("kind", "plane"), [(Postgres, "ebpf"), (Redis, "proxy")])
 def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path, kind: type[Server], plane: str) -> None:
     with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(contextlib.closing(DirectRoutingPair(tmp_path, 2)))
+        rig = stack.enter_context(DirectRoutingSite(tmp_path, 2))
         primary, other = servers = stack.enter_context(database_servers(rig, kind))
         if kind is Postgres:
             primary.run("CREATE TABLE writes (value text)")
@@ -51,7 +51,7 @@ def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path
                 rules = server.data / "pg_hba.conf"
                 rules.write_text(f"host all postgres all trust\n{rules.read_text()}")  # SCRAM would slow the clients down
                 server.run("SELECT pg_reload_conf()")
-        for node in DIRECTORS:
+        for node in rig.nodes:
             start_example(rig, node, plane, kind.keyword)
         write = write_postgres if kind is Postgres else write_redis
         client = stack.enter_context(contextlib.closing(WritingClient(rig, primary.port, write)))
@@ -67,13 +67,13 @@ def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path
             if crashes:
                 other.start()  # as a primary
                 client.await_writes(WRITES_WITH_TWO_PRIMARIES)
-                await_state(rig, "lb1", [primary.address], Kind.SEVERAL_WRITERS)
+                await_state(rig.nodes[0], [primary.address], Kind.SEVERAL_WRITERS)
             if number == SWITCHOVERS // 2:  # both servers still pass
-                rig.kill("lb1")
+                stop_without_notice(rig.nodes[0])
                 client.await_writes(20)
-                with rig.network.inside("lb1"):
+                with rig.nodes[0].host.inside():
                     subprocess.run([program("ip"), "link", "set", "eth0", "up"], check=True)
-                start_example(rig, "lb1", plane, kind.keyword)
+                start_example(rig, rig.nodes[0], plane, kind.keyword)
                 client.await_writes(20)
             other.follow(primary)
             await_healthy(rig, primary, client)

@@ -14,7 +14,8 @@ from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from tests.interop.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres
 from tests.interop.databases.servers import LIMIT_S, Postgres
-from tests.netns.maintenance_rig import DIRECTORS, VIP, DirectRoutingPair
+from tests.netns.maintenance_rig import VIP, DirectRoutingSite
+from tests.support.site import Node
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
@@ -32,9 +33,9 @@ def read_postgres(sock: socket.socket, _value: str) -> Iterator[str]:
 class Site:
     """Both nodes with the example, and one client of each service."""
 
-    def __init__(self, rig: DirectRoutingPair, stack: contextlib.ExitStack) -> None:
+    def __init__(self, rig: DirectRoutingSite, stack: contextlib.ExitStack) -> None:
         self._rig = rig
-        for node in DIRECTORS:
+        for node in rig.nodes:
             start_example(rig, node, "ebpf", f" {READ_PORT} ")
         self.writer = stack.enter_context(WritingClient(rig, WRITE_PORT, write_postgres))
         self._reader = stack.enter_context(WritingClient(rig, READ_PORT, read_postgres))
@@ -43,8 +44,8 @@ class Site:
         """Wait until both nodes use these servers and have only these problems, and the clients reach these servers."""
         addresses = sorted(server.address for server in readable)
         expected = [[primary.address], addresses], {(f"TCP {VIP}:{port}", kind) for port, kind in problems}
-        for node in DIRECTORS:
-            wait_until(lambda node=node: self._state(node) == expected, LIMIT_S, f"{node} has the state {expected}")
+        for node in self._rig.nodes:
+            wait_until(lambda node=node: self._state(node) == expected, LIMIT_S, f"{node.name} has the state {expected}")
         self.writer.await_writes(5, primary.address)
         self._reader.await_writes(READS + 1)  # the first may have connected earlier
         reached = {read.server for read in self._reader.acknowledged[-READS:]}
@@ -52,21 +53,21 @@ class Site:
 
     def expect_readers_without_a_primary(self, replicas: Sequence[Postgres]) -> None:
         def last_nodes() -> list[str]:
-            _, readers = self._rig.snapshot("lb1").balancer.services
+            _, readers = self._rig.nodes[0].snapshot().balancer.services
             return [server.address for server in readers.servers if server.last_node and server.gets_connections]
 
         wait_until(lambda: last_nodes() == sorted(each.address for each in replicas), LIMIT_S, "the replicas stay in service")
         self._reader.await_writes(READS)
 
-    def _state(self, node: str) -> tuple[list[list[str]], set[tuple[str, Kind]]]:
-        snapshot = self._rig.snapshot(node)
+    def _state(self, node: Node) -> tuple[list[list[str]], set[tuple[str, Kind]]]:
+        snapshot = node.snapshot()
         used = [[server.address for server in each.servers if server.gets_connections] for each in snapshot.balancer.services]
         return used, {(problem.subject, problem.kind) for problem in health_of(snapshot, every_subject=True).problems}
 
 
 def test_one_file_serves_writers_and_readers_through_switchovers_and_the_loss_of_all_replicas(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(contextlib.closing(DirectRoutingPair(tmp_path, 3)))
+        rig = stack.enter_context(DirectRoutingSite(tmp_path, 3))
         primary, *replicas = stack.enter_context(database_servers(rig, Postgres))
         primary.run("CREATE TABLE writes (value text)")
         for server in (primary, *replicas):
@@ -95,7 +96,7 @@ def test_one_file_serves_writers_and_readers_through_switchovers_and_the_loss_of
             site.expect(primary, replicas)
 
             if number >= SWITCHOVERS - 3:  # each host is the primary once
-                hosts = [rig.network.hosts[replica.address] for replica in replicas]
+                hosts = [rig.hosts[replica.address] for replica in replicas]
                 for host in hosts:
                     host.ip("link set eth0 down")
                 site.expect(primary, [primary], degraded, (READ_PORT, Kind.SERVICE_ON_BACKUP_SERVERS))

@@ -19,8 +19,9 @@ from enum import Enum, auto
 from itertools import groupby, pairwise
 from typing import Any, Final
 
-from tests.netns.local_service_rig import LIMIT_S, VIP
+from tests.support.daemon import LIMIT_S
 from tests.support.network import Host
+from tests.support.site import VIP
 
 SESSIONS: Final = 10
 """The number of active sessions, and also that of idle ones."""

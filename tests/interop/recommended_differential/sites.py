@@ -20,12 +20,12 @@ from relevo.cli.setup.parameters import Parameters, parse_check
 from tests.interop.recommended_differential import keepalived
 from tests.interop.recommended_differential.clients import HTTP, REDIS, Clients
 from tests.interop.recommended_differential.scenario import Layout, Role, Service
-from tests.netns.local_service_rig import LIMIT_S, VIP, Node, Site
 from tests.netns.provider_mock import ENDPOINT, SCRIPTS, Hetzner, number_of
 from tests.releases.builds import built_release
-from tests.support.daemon import count_servers_in_plane
+from tests.support.daemon import LIMIT_S, count_servers_in_plane
 from tests.support.network import IFF_UP, NO_ARP_FOR_LOOPBACK, SIOCSIFFLAGS, Host, kill_group
 from tests.support.processes import find_program
+from tests.support.site import VIP, Node, Site
 from tests.support.waiting import wait_until
 
 PREVIOUS_RELEASE: Final = "e974e48"
@@ -92,7 +92,7 @@ class ComparedSite(Site):
         for node in self.nodes:
             node.file.write_text(self.relevo_file(node) if self.relevo else self.keepalived_file(node))
         self.start_daemon(self.master)
-        self.await_holder(self.master)
+        self.wait_for_holder(self.master)
         for node in self.backups:
             self.start_daemon(node)
         wait_until(lambda: all(map(self.has_started, self.backups)), LIMIT_S, self.logs, interval_s=0.1)
@@ -125,7 +125,7 @@ class ComparedSite(Site):
     def init_file(self, node: Node, **service: object) -> str:
         """Return the file of ``relevo init``. All namespaces have the same host name, so each node gets a ``router_id``."""
         text = configuration_text(Parameters(VIP, 24, 51, tuple(each.address for each in self.nodes), **service))
-        return text.replace(KEY_FILE, str(self._key)).replace("global_defs {", f"global_defs {{\nrouter_id {node.name}")
+        return text.replace(KEY_FILE, str(self.key)).replace("global_defs {", f"global_defs {{\nrouter_id {node.name}")
 
     # -- the network and the host --
 
