@@ -30,6 +30,8 @@ EXAMPLES = {
     949588356: TradeOff.ISOLATED_NODE,  # a backup preempts just after it was isolated
     719480: TradeOff.SECOND_FAULT,  # the master's port sends but does not receive
     753935: TradeOff.USEFUL_MOVE,  # a flapping link
+    647338367: TradeOff.USEFUL_MOVE,  # the backup takes over at once, between two samples, and then crashes
+    454854035: TradeOff.USEFUL_MOVE,  # a sync group takes over between two samples
     1068: TradeOff.ESTABLISHED_MASTER,
     201: TradeOff.NO_QUORUM,
     964744709: TradeOff.NO_QUORUM,  # the backups lose their quorum while they wait to take over

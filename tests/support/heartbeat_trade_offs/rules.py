@@ -288,8 +288,10 @@ class TradeOffs:
         takeovers = self.ours.takeovers(self.vip)
         for at, node in takeovers:
             next_at = min([at + self.failover_s, *(later for later, _ in takeovers if later > at)])
-            has_master = self.plain.before(at).holders[self.vip]
-            ends = [end for start, end in outages if start <= at < end and (not has_master or end - start > self.failover_s)]
+            if self.plain.before(at).holders[self.vip]:
+                ends = [end for start, end in outages if start <= at < end and end - start > self.failover_s]
+            else:  # the outage has begun, but an immediate takeover precedes the first tick without service
+                ends = [end for start, end in outages if start - self.plain.tick_s <= at < end]
             if ends and not self._takes_over(self.plain, node, at, next_at):
                 yield Allowance(Cost.MOVES, at, max(ends) + self.failover_s, 2)
         for start, end in self.plain.outages(self.user):  # VRRP keeps the connection only through a longer outage
