@@ -6,19 +6,18 @@ from relevo.fsm.evidence import BACK_OFF_RESET_S, BACK_OFF_S
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import ReasonKind
 from relevo.node.vrrp.effects import OutdatedPrimaries, VipsHandedOver
-from relevo.node.vrrp.inputs import FailoverRequested, NeighboursListed, Standby, TrackersStalled
+from relevo.node.vrrp.inputs import NeighboursListed, Standby, TrackersStalled
 from relevo.node.vrrp.resume_state import ResumeState
-from tests.sim.heartbeat_cluster import FILE, KEY, ROUTER, Cluster
-from tests.sim.local_service_cluster import AT_ONCE_S, WITHOUT_HEARTBEATS, Nodes
+from tests.sim.clusters import AT_ONCE_S, KEY, promote, with_heartbeats, with_local_service
+from tests.sim.rig import ROUTER, block
 
 PHASES_S = [0.0, 0.33, 0.66, 0.95]
-WITH_RESETS = FILE.replace("{instance}", "{instance}\nreset_connections")
 TIMEOUT = {"suspicion_s": 4.0}
 
 
-def pair(priorities=(100, 100), *, gateway=False, **options):
+def pair(priorities=(100, 100), *, gateway=False, lines="", **options):
     """Return a cluster whose master is the node with the lowest address."""
-    cluster = Cluster(priorities, instance="nopreempt", **options)
+    cluster = with_heartbeats(priorities, instance=f"nopreempt\n{lines}", **options)
     for name in "cb":
         if name in cluster.hosts:
             cluster.hosts[name].stop()
@@ -26,28 +25,10 @@ def pair(priorities=(100, 100), *, gateway=False, **options):
     for name, host in cluster.hosts.items():
         host.neighbours["eth0"] = NeighboursListed("eth0", (ROUTER,) * gateway, ())
         if name != "a":
-            host.start(cluster.files[name])
+            cluster.boot(name)
     cluster.run(5)
-    for host in cluster.hosts.values():
-        host.events.clear()
+    cluster.clear_events()
     return cluster
-
-
-def cut(cluster, names, seconds):
-    cluster.lan.cut = set(names)
-    cluster.run(seconds)
-    cluster.lan.cut = set()
-
-
-def set_carrier(cluster, name, up):
-    cluster.hosts[name].kernel.set_up("eth0", up)
-    cluster.hosts[name].observe()
-
-
-def record(cluster, name, kind):
-    effects = []
-    cluster.hosts[name].listener = lambda effect: effects.append(effect) if isinstance(effect, kind) else None
-    return effects
 
 
 # -- silence ----------------------------------------------------------------------------------------------------------
@@ -58,7 +39,7 @@ def record(cluster, name, kind):
 def test_silence_of_up_to_two_and_a_half_seconds_moves_nothing(names, phase_s):
     cluster = pair()
     cluster.run(phase_s)
-    cut(cluster, names, 2.55)
+    cluster.cut(names, 2.55)
     assert (cluster.run(6), cluster.takeovers()) == ("a", 0)
 
 
@@ -89,9 +70,9 @@ def test_explicit_heartbeat_timeout_replaces_the_tolerance():
 @pytest.mark.parametrize(("seconds", "master"), [(2.5, "a"), (3.0, "b")])
 def test_lost_carrier_is_tolerated_like_silence(seconds, master):
     cluster = pair()
-    set_carrier(cluster, "a", False)
+    cluster.set_link("a", up=False)
     cluster.run(seconds)
-    set_carrier(cluster, "a", True)
+    cluster.set_link("a", up=True)
     assert cluster.run(6) == master
     assert bool(cluster.hosts["a"].events) == (master == "b")
 
@@ -101,10 +82,9 @@ def test_lost_carrier_is_tolerated_like_silence(seconds, master):
     ("names", "gateway", "winner"), [("b", False, "a"), ("b", True, "a"), ("ab", True, "a"), ("a", True, "b")]
 )
 def test_master_that_has_the_clients_wins_a_split_brain(names, gateway, winner, priorities):
-    cluster = pair(priorities, gateway=gateway, file=WITH_RESETS)
+    cluster = pair(priorities, gateway=gateway, lines="reset_connections")
     cluster.hosts["b"].observe_source(Standby(with_sessions=frozenset("V" * (names == "a"))))
-    cut(cluster, names, 8)
-    assert cluster.holders() == "ab"
+    assert cluster.cut(names, 8) == "ab"
     assert (cluster.run(1.1), cluster.takeovers()) == (winner, 1)
     loser = "b" if winner == "a" else "a"
     assert cluster.hosts[loser].events[-1].reason.kind == ReasonKind.LOST_ELECTION
@@ -113,9 +93,9 @@ def test_master_that_has_the_clients_wins_a_split_brain(names, gateway, winner, 
 
 
 def test_last_advert_of_the_loser_does_not_make_the_winner_step_down():
-    cluster = pair((150, 100), gateway=True, file=WITH_RESETS)
+    cluster = pair((150, 100), gateway=True, lines="reset_connections")
     cluster.hosts["b"].observe_source(Standby(with_sessions=frozenset("V")))
-    cut(cluster, "a", 8)
+    cluster.cut("a", 8)
     assert any(cluster.run(0.01) == "b" for _ in range(200))
     cluster.run(0.2)  # a heartbeat has shown that a is backup
     assert cluster.machine("b").election_priority(cluster.simulation.now) > 150
@@ -127,15 +107,14 @@ def test_last_advert_of_the_loser_does_not_make_the_winner_step_down():
 @pytest.mark.parametrize("names", ["a", "b"])
 def test_without_known_sessions_the_priorities_decide_unless_the_backup_was_cut_off(names, priorities):
     cluster = pair(priorities, gateway=True)
-    cut(cluster, names, 8)
+    cluster.cut(names, 8)
     assert cluster.run(1.1) == ("b" if names == "a" and priorities[1] == 150 else "a")
 
 
 @pytest.mark.parametrize(("is_accepted", "winner"), [(False, "a"), (True, "b")])
 def test_master_whose_request_the_provider_has_accepted_wins_a_split_brain(is_accepted, winner):
-    provider = "address_provider {\n attach_script /bin/true\n check_script /bin/true\n }"
-    cluster = pair(gateway=True, file=FILE.replace("{instance}", "{instance}\n" + provider.replace("{", "{{").replace("}", "}}")))
-    cut(cluster, "a", 4)
+    cluster = pair(gateway=True, lines=block("address_provider", "attach_script /bin/true", "check_script /bin/true"))
+    cluster.cut("a", 4)
     cluster.hosts["b"].observe_source(Standby(requested_here=frozenset("V" * is_accepted)))
     assert cluster.run(1.1) == winner
 
@@ -152,7 +131,7 @@ def test_stop_hands_the_vip_over_only_if_a_successor_is_seen(has_peer):
     cluster = pair()
     if not has_peer:
         cluster.crash("b")
-    handovers = record(cluster, "a", VipsHandedOver)
+    handovers = cluster.record("a", VipsHandedOver)
     cluster.hosts["a"].stop()
     cluster.run(2)
     assert bool(handovers) == has_peer
@@ -162,7 +141,7 @@ def test_stop_hands_the_vip_over_only_if_a_successor_is_seen(has_peer):
 
 
 def test_suspected_master_is_relieved_only_by_a_peer_that_has_worked_as_long():
-    nodes = Nodes("all_nodes")
+    nodes = with_local_service("all_nodes")
     nodes.report("ba", 0, **TIMEOUT)
     nodes.run(10)
     nodes.report("b", 1)
@@ -171,7 +150,7 @@ def test_suspected_master_is_relieved_only_by_a_peer_that_has_worked_as_long():
 
 
 def test_slow_peer_counts_as_working():
-    nodes = Nodes("all_nodes")
+    nodes = with_local_service("all_nodes")
     nodes.report("b", 1, is_late=True)
     nodes.report("a", 0, **TIMEOUT)
     assert nodes.run(1) == "a"
@@ -180,7 +159,7 @@ def test_slow_peer_counts_as_working():
 
 
 def test_preferred_of_two_backups_takes_over_at_once():
-    nodes = Nodes("all_nodes", "abc", (150, 100, 100))
+    nodes = with_local_service("all_nodes", "abc", (150, 100, 100))
     nodes.report("a", 0)
     assert (nodes.run(AT_ONCE_S), nodes.run(10), nodes.takeovers()) == ("c", "c", 1)
 
@@ -196,13 +175,9 @@ def overload(nodes, seconds, **fields):
         nodes.run(1)
 
 
-@pytest.mark.parametrize(
-    ("priorities", "file"),
-    [((150, 100), FILE), ((150, 100, 100), FILE), ((150, 100), WITHOUT_HEARTBEATS)],
-    ids=["2", "3", "vrrp"],
-)
-def test_failure_that_follows_the_vip_backs_off_and_is_reported(priorities, file):
-    nodes = Nodes("all_nodes", "abc"[: len(priorities)], priorities, file=file)
+@pytest.mark.parametrize(("priorities", "heartbeats"), [((150, 100), True), ((150, 100, 100), True), ((150, 100), False)])
+def test_failure_that_follows_the_vip_backs_off_and_is_reported(priorities, heartbeats):
+    nodes = with_local_service("all_nodes", "abc"[: len(priorities)], priorities, heartbeats=heartbeats)
     overload(nodes, int(BACK_OFF_S[0]) - 2)
     assert nodes.takeovers() == 1
     assert (Kind.FLAPPING, ReasonKind.BACKING_OFF) in nodes.problems(nodes.holders())
@@ -211,17 +186,17 @@ def test_failure_that_follows_the_vip_backs_off_and_is_reported(priorities, file
 
 
 def test_back_off_is_forgotten_after_a_quiet_period():
-    nodes = Nodes("all_nodes", file=WITHOUT_HEARTBEATS)
+    nodes = with_local_service("all_nodes", heartbeats=False)
     overload(nodes, 2)
     nodes.report("ab", 1)
-    nodes.simulation.run(nodes.simulation.now + BACK_OFF_S[0] + BACK_OFF_RESET_S)
+    nodes.run(BACK_OFF_S[0] + BACK_OFF_RESET_S)
     overload(nodes, int(BACK_OFF_S[0]) + 8)
     assert nodes.takeovers() == 3
 
 
 @pytest.mark.parametrize("failure", [{}, {"is_hung": True, **TIMEOUT}], ids=["dead", "hung"])
 def test_back_off_does_not_keep_the_vip_on_a_service_that_serves_nobody(failure):
-    nodes = Nodes("all_nodes")
+    nodes = with_local_service("all_nodes")
     overload(nodes, 10)
     assert nodes.holders() == "b"
     nodes.report("b", 0, **failure)
@@ -230,7 +205,7 @@ def test_back_off_does_not_keep_the_vip_on_a_service_that_serves_nobody(failure)
 
 @pytest.mark.parametrize("failure", [{}, {"is_hung": True, **TIMEOUT}], ids=["dead", "hung"])
 def test_move_for_a_service_that_served_nobody_begins_no_back_off(failure):
-    nodes = Nodes("all_nodes")
+    nodes = with_local_service("all_nodes")
     nodes.report("a", 0, **failure)
     assert nodes.run(1) == "b"
     overload(nodes, 6)
@@ -238,7 +213,7 @@ def test_move_for_a_service_that_served_nobody_begins_no_back_off(failure):
 
 
 def test_expired_results_move_the_vip_and_are_not_shown_as_up():
-    nodes = Nodes("all_nodes")
+    nodes = with_local_service("all_nodes")
     nodes.hosts["a"].observe_source(TrackersStalled(is_stalled=True))
     assert (nodes.run(AT_ONCE_S), nodes.snapshot("a").trackers[0].value) == ("b", None)
 
@@ -252,9 +227,9 @@ def hold(nodes, names):
         nodes.run(0.1)
 
 
-@pytest.mark.parametrize(("file", "limit_s"), [(FILE, 0.7), (WITHOUT_HEARTBEATS, 6.0)], ids=["heartbeats", "vrrp"])
-def test_node_in_maintenance_gives_the_vip_back_when_a_peer_can_serve(file, limit_s):
-    nodes = Nodes("all_nodes", file=file)
+@pytest.mark.parametrize(("heartbeats", "limit_s"), [(True, 0.7), (False, 6.0)], ids=["heartbeats", "vrrp"])
+def test_node_in_maintenance_gives_the_vip_back_when_a_peer_can_serve(heartbeats, limit_s):
+    nodes = with_local_service("all_nodes", heartbeats=heartbeats)
     hold(nodes, "b")
     nodes.report("a", 0)
     assert (nodes.run(20), nodes.takeovers()) == ("b", 1)
@@ -263,9 +238,9 @@ def test_node_in_maintenance_gives_the_vip_back_when_a_peer_can_serve(file, limi
     assert str(nodes.hosts["b"].events[-1].reason) == "released the VIPs to 10.0.0.1: the node is in maintenance"
 
 
-@pytest.mark.parametrize(("file", "moves"), [(FILE, 0), (WITHOUT_HEARTBEATS, 2)], ids=["heartbeats", "vrrp"])
-def test_two_nodes_in_maintenance_do_not_pass_the_vip_back_and_forth(file, moves):
-    nodes = Nodes("all_nodes", file=file)
+@pytest.mark.parametrize(("heartbeats", "moves"), [(True, 0), (False, 2)], ids=["heartbeats", "vrrp"])
+def test_two_nodes_in_maintenance_do_not_pass_the_vip_back_and_forth(heartbeats, moves):
+    nodes = with_local_service("all_nodes", heartbeats=heartbeats)
     hold(nodes, "ba")
     assert (nodes.run(40), nodes.takeovers()) == ("a", moves)
 
@@ -275,28 +250,28 @@ def test_two_nodes_in_maintenance_do_not_pass_the_vip_back_and_forth(file, moves
 
 def after_promotion(**options):
     """The primary of node a has died, and node b has been promoted."""
-    nodes = Nodes("one_node", "a", **options)
+    nodes = with_local_service("one_node", "a", **options)
     nodes.report("a", 0)
-    nodes.promote("b")
+    promote(nodes, "b")
     assert nodes.run(5) == "b"
     return nodes
 
 
 @pytest.mark.parametrize("lines", ["nopreempt", ""])
-@pytest.mark.parametrize(("file", "limit_s"), [(FILE, 3), (WITHOUT_HEARTBEATS, 9)], ids=["heartbeats", "vrrp"])
-def test_primary_that_returns_beside_the_master_never_gets_the_vip_even_after_a_restart(file, limit_s, lines):
-    nodes = after_promotion(file=file, lines=lines)
-    stored = record(nodes, "a", OutdatedPrimaries)
+@pytest.mark.parametrize(("heartbeats", "limit_s"), [(True, 3), (False, 9)], ids=["heartbeats", "vrrp"])
+def test_primary_that_returns_beside_the_master_never_gets_the_vip_even_after_a_restart(heartbeats, limit_s, lines):
+    nodes = after_promotion(heartbeats=heartbeats, lines=lines)
+    stored = nodes.record("a", OutdatedPrimaries)
     nodes.report("a", 1)
     assert (nodes.run(limit_s), stored) == ("b", [OutdatedPrimaries(frozenset("V"))])
     nodes.crash("b")
     assert nodes.run(10) == ""
-    nodes.hosts["a"].start(nodes.files["a"], ResumeState(outdated_primaries=stored[0].names))
+    nodes.boot("a", ResumeState(outdated_primaries=stored[0].names))
     assert nodes.run(10) == ""
 
 
 def test_promoted_replica_wins_against_a_primary_that_returns_at_the_same_time():
-    nodes = Nodes("one_node", "a")
+    nodes = with_local_service("one_node", "a")
     nodes.report("a", 0)
     nodes.report("b", 0, has_other_role=True)
     nodes.run(5)
@@ -310,18 +285,18 @@ def test_outdated_primary_is_eligible_again_as_a_replica_or_by_an_operator(remed
     nodes.report("a", 1)
     nodes.run(3)
     nodes.report("b", 0)
-    nodes.hosts["a"].observe_source(FailoverRequested("V", back=True))
+    nodes.failover("a", back=True)
     assert nodes.run(5) == ""
     if remedy == "replica":
-        nodes.promote("a")
+        promote(nodes, "a")
     else:
-        nodes.hosts["a"].observe_source(FailoverRequested("V", back=True, accepts_outdated=True))
+        nodes.failover("a", back=True, accepts_outdated=True)
     assert nodes.run(1) == "a"
 
 
 def test_server_that_starts_as_the_master_stops_is_not_outdated():
     """With a shared disk, the other node never is a replica, and the master's check has yet to fall."""
-    nodes = Nodes("one_node", "a")
+    nodes = with_local_service("one_node", "a")
     nodes.report("b", 1)
     nodes.run(1)
     nodes.report("a", 1, is_falling=True)

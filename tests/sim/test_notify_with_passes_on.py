@@ -4,93 +4,54 @@ import random
 
 import pytest
 
-from relevo.config import compile_text
 from relevo.model import TrackerKind
-from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, Observation
+from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.resume_state import ResumeState
-from relevo.sim.host import Host
-from relevo.sim.lan import Simulation
+from tests.sim.clusters import TRACK
+from tests.sim.rig import Cluster, block, compiled, sync_group, vrrp_instance
 from tests.unit.alerts.dispatch_harness import Harness
 
 ALL_NODES, ONE_NODE = "passes_on all_nodes", "passes_on one_node"
 SETTLE_S = 12.0
 """Longer than the interval between two takeover offers and an election."""
-TRACK = "track_script {\nchk\n}"
-FILE = """
-vrrp_script {script} {{
-    REDIS_CHECK {{
-    }}
-    {keyword}
-}}
-track_file load {{
-    file /run/load
-}}
-vrrp_instance V {{
-    interface eth0
-    virtual_router_id 51
-    priority {priority}
-    nopreempt
-    notify /bin/notify
-    virtual_ipaddress {{
-        10.0.0.240/24
-    }}
-    {instance}
-}}
-"""
-GROUP = """
-vrrp_instance W {{
-    interface eth0
-    virtual_router_id 52
-    priority {priority}
-    nopreempt
-    notify /bin/notify
-    virtual_ipaddress {{
-        10.0.0.241/24
-    }}
-}}
-vrrp_sync_group G {{
-    group {{
-        V
-        W
-    }}
-    notify /bin/notify
-    {group}
-}}
-"""
+NOTIFY = "notify /bin/notify"
 LAYOUTS = {"instance": {}, "member": {"group": ""}, "group": {"instance": "", "group": TRACK}}
+
+
+def file(keyword, priority, script="chk", instance=TRACK, group=None):
+    text = block(f"vrrp_script {script}", block("REDIS_CHECK"), keyword) + block("track_file load", "file /run/load")
+    text += vrrp_instance(priority, "nopreempt", NOTIFY, instance)
+    if group is not None:
+        text += vrrp_instance(priority, "nopreempt", NOTIFY, name="W", vrid=52, vip="10.0.0.241") + sync_group(NOTIFY, group)
+    return compiled(text)
+
+
+def started(keyword, priorities=(150,), *, seed=0, is_up=True, **fields):
+    settings = [{"keyword": keyword, "priority": priority, **fields} for priority in priorities]
+    cluster = Cluster(*(file(**each) for each in settings), seed=seed)
+    return [Node(cluster, name, each, is_up) for name, each in zip(cluster.hosts, settings, strict=True)]
 
 
 class Node(Harness):
     """As in the supervisor, the dispatcher receives a configuration or an observation before the VRRP engine."""
 
-    def __init__(self, simulation, keyword, number=1, *, is_up=True, **fields):
+    def __init__(self, cluster, name, fields, is_up):
         super().__init__()
-        self.simulation = simulation
-        self.fields = {"script": "chk", "keyword": keyword, "priority": 200 - 50 * number, "instance": TRACK, **fields}
-        self.host = Host(str(number), simulation)
-        self.host.kernel.add(InterfaceAddress(self.host.kernel.add_link("eth0").index, f"10.0.0.{number}", 24))
-        self.host.attach("eth0", "lan")
+        self.cluster, self.host, self.fields = cluster, cluster.hosts[name], fields
         self.host.listener = self.dispatcher.receive
-        self.host.start(self._configure())
+        self.dispatcher.configure(cluster.files[name])
+        cluster.boot(name)
         self.report(int(is_up))
-
-    def _configure(self):
-        configuration = compile_text((FILE + (GROUP if "group" in self.fields else "")).format(**self.fields), "x").configuration
-        self.dispatcher.configure(configuration)
-        return configuration
 
     def reload(self, **fields):
         self.fields |= fields
-        self.host.reload(self._configure())
+        self.dispatcher.configure(file(**self.fields))
+        self.host.reload(file(**self.fields))
 
     def report(self, value, name="chk", kind=TrackerKind.SCRIPT, **fields):
         observation = Observation(kind, value, name, **fields)
         self.dispatcher.receive(observation)
         self.host.observe_source(observation)
-
-    def set_link(self, is_up):
-        self.host.kernel.set_up("eth0", is_up)
-        self.host.observe()
 
     def restart_worker(self):
         masters = frozenset(name for name, router in self.host.engine.routers.items() if router.machine.has_addresses)
@@ -98,7 +59,7 @@ class Node(Harness):
 
     def calls(self):
         """Wait for a stable state; return the states and priorities that each script has received since the last call."""
-        self.simulation.run(self.simulation.now + SETTLE_S)
+        self.cluster.run(SETTLE_S)
         calls = {}
         for _, _, name, *arguments in map(str.split, self.runner.ran):
             calls.setdefault(name, []).append(" ".join(arguments))
@@ -109,7 +70,7 @@ class Node(Harness):
 
 
 def lone_master(keyword, **fields):
-    node = Node(Simulation(0), keyword, **fields)
+    (node,) = started(keyword, **fields)
     assert node.calls()["V"] == ["BACKUP 150", "MASTER 150"]
     return node
 
@@ -119,10 +80,10 @@ def lone_master(keyword, **fields):
 def test_lone_node_makes_the_same_calls_as_without_passes_on(seed, layout):
     def history(keywords):
         draw = random.Random(seed)
-        node = Node(Simulation(seed), keywords[0], is_up=seed % 2, **LAYOUTS[layout])
+        (node,) = started(keywords[0], seed=seed, is_up=seed % 2, **LAYOUTS[layout])
         events = [
             *[lambda: node.report(draw.randrange(2))] * 4,
-            lambda: node.set_link(draw.random() < 0.7),
+            lambda: node.cluster.set_link("a", up=draw.random() < 0.7),
             lambda: node.reload(keyword=keywords[draw.randrange(len(keywords))]),
             lambda: node.reload(priority=draw.randrange(100, 200)),
             node.restart_worker,
@@ -140,8 +101,8 @@ def test_lone_node_makes_the_same_calls_as_without_passes_on(seed, layout):
 @pytest.mark.parametrize("seed", range(4))
 def test_pair_makes_the_same_calls_as_without_passes_on(seed, layout):
     def history(keyword):
-        draw, simulation = random.Random(seed), Simulation(seed)
-        nodes = [Node(simulation, keyword, number, **LAYOUTS[layout]) for number in (1, 2)]
+        draw = random.Random(seed)
+        nodes = started(keyword, (150, 100), seed=seed, **LAYOUTS[layout])
         calls = [[node.calls() for node in nodes]]
         for _ in range(12):
             draw.choice(nodes).report(draw.randrange(2))
@@ -193,7 +154,7 @@ def test_deletion_of_an_instance_with_a_failed_service_is_no_recovery():
     node = lone_master(ALL_NODES)
     node.report(0)
     node.calls()
-    empty = compile_text("", "x").configuration
+    empty = compiled("")
     node.dispatcher.configure(empty)
     node.host.reload(empty)
     assert [call.split()[3] for call in node.runner.ran] == ["FAULT"]
@@ -202,7 +163,7 @@ def test_deletion_of_an_instance_with_a_failed_service_is_no_recovery():
 def test_aborted_failover_with_a_failed_service_makes_no_call():
     node = lone_master(ALL_NODES)
     node.report(0)
-    node.host.observe_source(FailoverRequested("V"))
+    node.cluster.failover("a")
     assert node.calls() == {"V": ["FAULT 150"]}
 
 

@@ -25,8 +25,6 @@ class Segment(msgspec.Struct):
     """A LAN segment. Tests may change it between simulation steps."""
 
     name: str
-    loss: float = 0.0
-    """Fraction of adverts that are lost, independently for each receiver."""
     cut: set[str] = set()
     """Names of hosts that can neither send nor receive. Their links keep the carrier."""
     vrrp_blocked: set[str] = set()
@@ -119,7 +117,7 @@ class Simulation:
         """Deliver an advert to the other hosts of a segment."""
         lan = self.segment(segment)
         for host in self._others(sender):
-            if lan.carries_adverts(sender.name, host.name) and not (lan.loss and self.random.random() < lan.loss):
+            if lan.carries_adverts(sender.name, host.name):
                 self.send(lan, sender.name, host.name, partial(host.deliver, segment, source, destination, payload))
 
     def announce(self, sender: Member, segment: str, address: str) -> None:

@@ -13,7 +13,7 @@ from relevo.wire import vrrp as wire
 from relevo.wire.bfd import SessionState
 from relevo.wire.netlink.rtnetlink import Ipv4Setting
 from relevo.wire.vrrp import Advert
-from tests.sim.vrrp_cluster import pair
+from tests.sim.clusters import plain_vrrp
 from tests.unit.node.vrrp.simulated_host import (
     CHK,
     MACVLAN,
@@ -346,7 +346,7 @@ def test_a_backup_that_stalls_all_the_time_takes_over_from_a_dead_master():
 
 @pytest.mark.parametrize("interval_s", [0.1, 1.0, 3.0])
 def test_split_brain_leaves_clients_with_the_first_master_until_it_dies(interval_s, monkeypatch):
-    cluster = pair(version=3, advert_interval_s=interval_s).run(30.0)
+    cluster = plain_vrrp(version=3, advert_interval_s=interval_s).run_until(30.0)
     announced, announce = [], cluster.simulation.announce
 
     def record(host, *rest):
@@ -354,12 +354,12 @@ def test_split_brain_leaves_clients_with_the_first_master_until_it_dies(interval
         announce(host, *rest)
 
     monkeypatch.setattr(cluster.simulation, "announce", record)
-    cluster.lan.vrrp_blocked.update(("n0", "n1"))
-    cluster.run(300.0)
-    assert announced == ["n1", "n0"]
-    cluster.at(301.0, 0, "crash")
-    cluster.run(306.0)
-    assert announced[-1] == "n1"
+    cluster.lan.vrrp_blocked.update(("a", "b"))
+    cluster.run_until(300.0)
+    assert announced == ["b", "a"]
+    cluster.run_until(301.0).crash("a")
+    cluster.run_until(306.0)
+    assert announced[-1] == "b"
 
 
 # -- BFD --------------------------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, PacketReceived,
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.wire.cluster.hello import Hello
 from relevo.wire.vrrp import Advert, Envelope, encode
-from tests.sim.heartbeat_cluster import Cluster
+from tests.sim.clusters import with_heartbeats
 from tests.unit.node.vrrp.simulated_host import instance, started, wait
 
 PEER = "10.0.0.2"
@@ -42,7 +42,7 @@ def test_previous_master_is_probed_only_after_its_timeout():
 
 @pytest.mark.parametrize(("hellos_stop", "host_is_down"), [(True, True), (True, False), (False, True)])
 def test_lost_peer_counts_as_down_only_without_hellos_and_arp_replies(hellos_stop, host_is_down):
-    cluster = Cluster(cable=True)
+    cluster = with_heartbeats(cable=True)
     cluster.cable.cut.add("b")
     if host_is_down:
         cluster.crash("b")
@@ -58,7 +58,7 @@ def test_lost_peer_counts_as_down_only_without_hellos_and_arp_replies(hellos_sto
 
 
 def test_stop_reason_of_a_peer_is_escaped():
-    cluster = Cluster()
+    cluster = with_heartbeats()
     cluster.crash("b")
     cluster.hosts["a"].observe_source(
         HelloReceived("10.0.0.2", Hello("b", 1.0, 1, ending=Reason(ReasonKind.STOPPED_BY, ("x\ny",))))
