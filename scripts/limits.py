@@ -16,7 +16,7 @@ from relevo.host.processes import run_command
 from relevo.model import connection_log, port_ranges
 from relevo.node import problem_registry
 from relevo.node.discovery import validate_servers
-from relevo.observe import chart_history, event_history, rate_history
+from relevo.observe import event_history, sample_history
 from relevo.planes import user_space_persistence
 from relevo.planes.ebpf import layout, requirements
 from relevo.planes.ebpf.loader import map_sizes
@@ -152,9 +152,14 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("retained server events", event_history.MAX_SERVER_EVENTS, "", "the oldest is discarded"),
         ("other retained events", event_history.MAX_OTHER_EVENTS, "", "the oldest is discarded"),
         ("size of an event file in the state directory", event_files.MAX_FILE, "bytes", "the file is rotated"),
-        ("virtual servers with charts on the dashboard", rate_history.MAX_SERVICES, "", "further ones count only in the totals"),
-        ("real servers with charts on the dashboard", chart_history.MAX_SERVERS, "", "further ones count only in the totals"),
-        ("memory for 24 hours of charts", chart_history.MAX_BYTES, "bytes", "not possible, because of the two limits above"),
+        (
+            "virtual servers with charts on the dashboard",
+            sample_history.MAX_SERVICES,
+            "",
+            "further ones count only in the totals",
+        ),
+        ("real servers with charts on the dashboard", sample_history.MAX_SERVERS, "", "further ones count only in the totals"),
+        ("memory for 24 hours of charts", sample_history.MAX_BYTES, "bytes", "not possible, because of the two limits above"),
         ("clients of the dashboard, API and metrics", server.MAX_CLIENTS, "", "further clients receive status 503"),
     ),
 }

@@ -29,9 +29,8 @@ from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
 from relevo.model.service_table import Trace as PlaneTrace
 from relevo.model.snapshot import Snapshot
-from relevo.observe.chart_history import ChartSamples, SeriesKey
 from relevo.observe.event_history import Event
-from relevo.observe.rate_history import Sample
+from relevo.observe.sample_history import ChartSamples, Sample, SeriesKey
 
 A = TypeVar("A")
 

@@ -11,9 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from relevo.observe.chart_history import ChartSamples, Metric, SeriesKey, summarise
 from relevo.observe.cluster_nodes import Node
-from relevo.observe.rate_history import INTERVAL_S
+from relevo.observe.sample_history import INTERVAL_S, ChartSamples, Metric, SeriesKey, summarise
 from relevo.web import formatting
 
 WIDTH: Final = 1000

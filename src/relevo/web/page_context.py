@@ -11,12 +11,12 @@ from urllib.parse import urlencode
 from relevo.api import schema
 from relevo.api.schema import _Request
 from relevo.model.snapshot import Snapshot
-from relevo.observe.chart_history import SeriesKey
 from relevo.observe.cluster_nodes import Node, cluster_nodes
 from relevo.observe.event_history import Event, EventKind, EventState
 from relevo.observe.explain import Sentence
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.resolve_names import SubjectNames
+from relevo.observe.sample_history import SeriesKey
 from relevo.observe.snapshot_filter import event_label
 from relevo.web.charts import RANGES, Marker, Timeline, select_range
 from relevo.web.daemon_client import Daemon, send_request

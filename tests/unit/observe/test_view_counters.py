@@ -21,10 +21,9 @@ from relevo.model.snapshot import (
     Usage,
     VrrpSnapshot,
 )
-from relevo.observe.chart_history import ChartHistory, Metric, SeriesKey
 from relevo.observe.explain import format_duration
 from relevo.observe.keepalived_dumps import Statistics
-from relevo.observe.rate_history import Rates, Sample
+from relevo.observe.sample_history import Metric, Sample, SampleHistory, SeriesKey
 from relevo.web.formatting import UNKNOWN, bandwidth
 from relevo.web.prometheus_metrics import exposition
 from relevo.wire.vrrp import AdvertDropReason
@@ -333,9 +332,8 @@ def test_every_figure_of_the_dashboard_has_the_value_of_its_source():
 
 
 def test_every_sample_of_the_histories_has_the_value_of_its_source():
-    rates, charts, samples, expected = Rates(), ChartHistory(), {}, {}
-    rates.add(BUSY)
-    charts.add(BUSY, 0.0)
+    history, samples, expected = SampleHistory(), {}, {}
+    history.add(BUSY, 0.0)
     scopes = ("", SERVICES, RATES), *((f"TCP {each.endpoint}", [each], each.rates) for each in SERVICES)
     for name, services, measured_rates in scopes:
         servers = [real for virtual in services for real in virtual.servers]
@@ -345,10 +343,10 @@ def test_every_sample_of_the_histories_has_the_value_of_its_source():
         expected["open", name, ""] = established(*servers)
     of_web3 = {"connections": WEB3.rates.connections, "open": established(WEB3), "check_duration": WEB3.checks[0].duration_s}
     expected |= {(metric, "TCP 192.0.2.80:81", "10.0.0.3:80"): value for metric, value in of_web3.items()}
-    drawn = charts.query([SeriesKey(Metric(metric), *rest) for metric, *rest in expected], 60, 0.0, 0.0).series
+    drawn = history.query([SeriesKey(Metric(metric), *rest) for metric, *rest in expected], 60, 0.0, 0.0).series
     expected |= {("master", "", ""): 1, ("failed", "", ""): 0}
     assert {each.key[:3]: each.values[0] for each in drawn} == pytest.approx(expected)
-    assert rates.series() == samples
+    assert history.counters() == samples
 
 
 def test_every_snmp_traffic_column_has_the_value_of_its_source():

@@ -2,8 +2,8 @@
 
 import pytest
 
-from relevo.observe.chart_history import ChartSamples, Metric, Series, SeriesKey
 from relevo.observe.cluster_nodes import Node, Role
+from relevo.observe.sample_history import ChartSamples, Metric, Series, SeriesKey
 from relevo.web import formatting
 from relevo.web.charts import MAX_POINTS, Curve, Marker, Segment, Timeline, grid_values, select_range
 

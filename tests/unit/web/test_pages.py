@@ -12,8 +12,8 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.snapshot import CheckSnapshot, DirectorPeerSnapshot, TrafficRates, Usage
 from relevo.model.subject import Subject, SubjectKind
-from relevo.observe.chart_history import ChartSamples, Series
 from relevo.observe.event_history import Event, EventKind
+from relevo.observe.sample_history import ChartSamples, Series
 from relevo.web.formatting import UNKNOWN
 from relevo.web.pages import PAGES
 from relevo.web.rows import service_rows, with_links

@@ -21,9 +21,8 @@ from relevo.host.background_tasks import in_daemon_thread
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.snapshot import Snapshot
 from relevo.model.subject import Owners
-from relevo.observe.chart_history import ChartHistory, ChartSamples
 from relevo.observe.event_history import Event, EventKind, EventState, History
-from relevo.observe.rate_history import INTERVAL_S, Rates
+from relevo.observe.sample_history import INTERVAL_S, ChartSamples, SampleHistory
 
 MAX_WAIT_S: Final = 60.0
 MAX_EVENTS: Final = 12_000
@@ -39,8 +38,7 @@ class HistoryStore:
 
     def __init__(self) -> None:
         self.history = History()
-        self.rates = Rates()
-        self._charts = ChartHistory()
+        self.samples = SampleHistory()
         self.started_at = time.time()
         self.files: EventFiles | None = None
         self.persist: Callable[[Event], None] = lambda _: None
@@ -98,7 +96,7 @@ class HistoryStore:
         return schema.EventList(self.started_at, self.history.after(after, limit))
 
     def chart_samples(self, request: schema.Charts) -> ChartSamples:
-        return self._charts.query(request.keys, request.range_s, time.monotonic(), self._clock.offset)
+        return self.samples.query(request.keys, request.range_s, time.monotonic(), self._clock.offset)
 
     async def sample(self, snapshot: Callable[[], Awaitable[Snapshot]]) -> None:
         """Sample counters every ``INTERVAL_S``, or less often if that is too expensive, until cancelled."""
@@ -107,8 +105,7 @@ class HistoryStore:
         while True:
             started = time.monotonic()
             state = await snapshot()
-            self.rates.add(state)
-            self._charts.add(state, time.monotonic())
+            self.samples.add(state, time.monotonic())
             durations_s.append(time.monotonic() - started)
             affordable_s = min(durations_s) / SAMPLING_SHARE
             await asyncio.sleep(min(max(INTERVAL_S, affordable_s), MAX_SAMPLE_INTERVAL_S))

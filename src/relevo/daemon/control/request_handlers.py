@@ -48,8 +48,8 @@ from relevo.model.server_activity import ServerActivity
 from relevo.model.snapshot import Snapshot
 from relevo.node.cluster.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
-from relevo.observe.chart_history import ChartSamples
 from relevo.observe.event_history import EventKind, EventState
+from relevo.observe.sample_history import ChartSamples
 from relevo.planes.ephemeral_ports import ephemeral_range
 from relevo.severity import Severity
 from relevo.wire.cluster.cluster_command import first_page, fits
@@ -136,7 +136,7 @@ async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
 
 @dispatch.register
 async def _rates(_: schema.Rates, daemon: Daemon) -> schema.RateHistory:
-    return schema.RateHistory(daemon.history_store.rates.series())
+    return schema.RateHistory(daemon.history_store.samples.counters())
 
 
 @dispatch.register

@@ -12,10 +12,10 @@ from relevo.model.plane_name import PlaneName
 from relevo.model.server_states import ServerRole
 from relevo.model.service_names import title
 from relevo.observe import explain
-from relevo.observe.chart_history import Metric, SeriesKey
 from relevo.observe.event_history import Event
 from relevo.observe.health import health_of
 from relevo.observe.resolve_names import resolve
+from relevo.observe.sample_history import Metric, SeriesKey
 from relevo.observe.snapshot_filter import event_filter, select
 from relevo.web.charts import COLOURS, Chart, Curve, Timeline, named_curves, remainder
 from relevo.web.daemon_client import natural_key

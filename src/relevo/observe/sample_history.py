@@ -1,7 +1,8 @@
-"""The last 24 hours of the values that the dashboard draws: every sample for an hour, and five-minute summaries for a day.
+"""The history of periodic samples: the values of the dashboard's charts, and the counters of ``GET /api/v1/rates``.
 
-The values are the rates of the snapshot, not differences between counters, and their times are monotonic. Neither a counter reset
-nor a step of the system clock can therefore draw a spike. An unknown value is stored as NaN, and leaves a gap in the chart.
+Every sample is kept for an hour, and the charts also have five-minute summaries for a day. They draw the rates of the snapshot,
+not differences between counters, and their times are monotonic. Neither a counter reset nor a step of the system clock can
+therefore draw a spike. An unknown value is stored as NaN, and leaves a gap in the chart.
 """
 
 from __future__ import annotations
@@ -12,25 +13,31 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
 from relevo.model.service_names import title
 from relevo.model.snapshot import Snapshot, TrafficRates
 from relevo.observe.cluster_nodes import Role, cluster_nodes
-from relevo.observe.rate_history import MAX_SAMPLES, MAX_SERVICES
 
+INTERVAL_S: Final = 10.0
+"""Seconds between samples, unless sampling is too expensive."""
 RECENT_S: Final = 3600
 """The period for which every sample is kept."""
+MAX_SAMPLES: Final = 361
+"""Number of samples kept: one hour, plus one baseline sample."""
 SUMMARY_S: Final = 300
 MAX_SUMMARIES: Final = 24 * 3600 // SUMMARY_S + 1
+MAX_SERVICES: Final = 200
+"""Maximum number of virtual servers with their own series; the totals include all of them."""
 MAX_SERVERS: Final = 1000
 """Maximum number of real servers with their own series, in configuration order."""
 MAX_PEERS: Final = 16
 """Maximum number of peers with their own series. Any host that sends adverts can appear as a peer."""
 MAX_BYTES: Final = 16 << 20
 """The memory that follows from these limits: about 4,000 series of 650 values."""
+K = TypeVar("K")
 
 
 class Metric(enum.StrEnum):
@@ -72,24 +79,43 @@ class ChartSamples(msgspec.Struct, frozen=True):
     """The requested series that exist, and those of the nodes. Each has one value for each time."""
 
 
-class _Samples:
+class Sample(msgspec.Struct, frozen=True, array_like=True):
+    """Traffic counters at one point in time."""
+
+    at: float
+    """Time of the sample."""
+    connections: int = 0
+    """Total connections since the data plane started."""
+    bytes_in: int = 0
+    """Total bytes from clients since the data plane started."""
+    bytes_out: int = 0
+    """Total bytes to clients since the data plane started."""
+    active: int = 0
+    """Number of open connections."""
+
+
+_COUNTERS: Final = Sample.__struct_fields__[1:]
+
+
+class _Samples(Generic[K]):
     """A limited number of samples at one resolution. A series that began later is shorter, and ends at the same time."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, typecode: str = "f") -> None:
         self.times: array[float] = array("d")
-        self.series: dict[SeriesKey, array[float]] = {}
+        self.series: dict[K, array[float]] = {}
         self._limit = limit
+        self._typecode = typecode
 
-    def append(self, at: float, values: dict[SeriesKey, float]) -> None:
+    def append(self, at: float, values: dict[K, float]) -> None:
         """Add a sample. Series without a value are discarded."""
-        self.series = {key: self.series.get(key) or array("f") for key in values}
+        self.series = {key: self.series.get(key) or array(self._typecode) for key in values}
         self.times.append(at)
         del self.times[: -self._limit]
         for key, series in self.series.items():
             series.append(values[key])
             del series[: -self._limit]
 
-    def last(self, key: SeriesKey, count: int) -> list[float]:
+    def last(self, key: K, count: int) -> list[float]:
         stored = self.series[key][-count:].tolist() if count and key in self.series else []
         return [math.nan] * (count - len(stored)) + stored
 
@@ -97,10 +123,11 @@ class _Samples:
         return len(self.times) - bisect_left(self.times, at)
 
 
-class ChartHistory:
+class SampleHistory:
     def __init__(self) -> None:
-        self._recent = _Samples(MAX_SAMPLES)
-        self._summaries = _Samples(MAX_SUMMARIES)
+        self._recent = _Samples[SeriesKey](MAX_SAMPLES)
+        self._summaries = _Samples[SeriesKey](MAX_SUMMARIES)
+        self._counters = _Samples[tuple[str, str]](MAX_SAMPLES, "d")  # by title and field; a byte count needs all digits
         self._unsummarised = 0  # the number of recent samples since the last summary
         self._peers: dict[str, None] = {}  # the least recently seen first
 
@@ -110,6 +137,7 @@ class ChartHistory:
         is_known = not snapshot.counters_error
         if is_known:
             values.update(_traffic_values(snapshot))
+            self._counters.append(snapshot.taken_at, dict(_counter_values(snapshot)))
         kept = (key for key in self._recent.series if (key.peer in self._peers if key.peer else not is_known))
         known = {key: math.nan if value is None else value for key, value in values.items()}
         self._recent.append(now, dict.fromkeys(kept, math.nan) | known)
@@ -135,6 +163,15 @@ class ChartHistory:
         times = [*_last(self._summaries.times, summarised), *_last(self._recent.times, recent)]
         return ChartSamples([at + offset for at in times], series)
 
+    def counters(self) -> dict[str, list[Sample]]:
+        """Return the samples by ``title`` of a virtual server, oldest first. The empty name has the totals."""
+        samples = {}
+        for name in dict.fromkeys(name for name, _ in self._counters.series):
+            columns = [list(map(int, self._counters.series[name, field])) for field in _COUNTERS]
+            times = _last(self._counters.times, len(columns[0]))
+            samples[name] = list(map(Sample, times, *columns))
+        return samples
+
     def _node_values(self, snapshot: Snapshot) -> Iterator[tuple[SeriesKey, float | None]]:
         instances = snapshot.vrrp.instances
         for node in cluster_nodes(snapshot)[: MAX_PEERS + 1]:
@@ -154,6 +191,14 @@ def summarise(metric: Metric, values: Iterable[float]) -> float:
     if not known:
         return math.nan
     return max(known) if metric is Metric.CHECK_DURATION else sum(known) / len(known)
+
+
+def _counter_values(snapshot: Snapshot) -> Iterator[tuple[tuple[str, str], float]]:
+    for field in _COUNTERS:
+        yield ("", field), snapshot.balancer.total(field)
+    for service in snapshot.balancer.services[:MAX_SERVICES]:
+        name = title(service)
+        yield from (((name, field), getattr(service, field)) for field in _COUNTERS)
 
 
 def _traffic_values(snapshot: Snapshot) -> Iterator[tuple[SeriesKey, float | None]]:

@@ -1,4 +1,4 @@
-"""The samples behind the dashboard's charts."""
+"""The samples behind the dashboard's charts, and the counters of the API."""
 
 import sys
 
@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.model.snapshot import CheckSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
-from relevo.observe import chart_history
-from relevo.observe.chart_history import ChartHistory, Metric, SeriesKey
+from relevo.observe import sample_history
+from relevo.observe.sample_history import Metric, Sample, SampleHistory, SeriesKey
 from tests.unit.observe.hello_snapshots import PEER, SILENT, hellos
-from tests.unit.observe.snapshots import instance, node, router, server, service
+from tests.unit.observe.snapshots import NOW, instance, node, router, server, service
 from tests.unit.web.fake_client import snapshot
 
 TITLE = "TCP 192.0.2.80:80"
@@ -24,7 +24,7 @@ def with_rate(rate, duration_s=None, **changes):
 
 
 def history_of(*snapshots, interval_s=10):
-    history = ChartHistory()
+    history = SampleHistory()
     for number, each in enumerate(snapshots):
         history.add(each, number * interval_s)
     return history
@@ -88,4 +88,17 @@ def test_full_history_of_ten_thousand_servers_fits_the_stated_memory():
     key_bytes = 2 * (sys.getsizeof(DURATION) + sys.getsizeof(DURATION.server) + 100)  # 100: the entry in a dictionary
     series_bytes = sum(sys.getsizeof(samples.series[RATE]) for samples in (sample._recent, sample._summaries))
     assert series == 4007
-    assert series * (key_bytes + series_bytes) < chart_history.MAX_BYTES
+    assert series * (key_bytes + series_bytes) < sample_history.MAX_BYTES
+
+
+def test_counters_keep_all_digits_and_survive_an_unresponsive_balancer():
+    web, balancer = (WorkerSnapshot(role=role, pid=1, restarts=0, since_at=0, answered=False) for role in ("web", "balancer"))
+    count = 2**52 + 1
+    counted = node(service(connections=count), workers=(web,))
+    history = history_of(node(), counted, node(workers=(balancer,)), node(balancer={"plane_error": "gone"}))
+    assert history.counters() == {"": [Sample(NOW), Sample(NOW, count)], TITLE: [Sample(NOW, count)]}
+
+
+def test_numbers_of_counter_series_and_of_their_samples_are_limited():
+    history = history_of(*[node()] * 400, node(*(service(port=port) for port in range(300))))
+    assert [len(samples) for samples in history.counters().values()] == [361] + [1] * 200
