@@ -12,7 +12,7 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli.endpoint_args import EndpointArg, EndpointType, server_endpoints, snapshot_for_names, virtual_endpoints
 from relevo.cli.options import run_dir_option
-from relevo.cli.output import echo, json_of
+from relevo.cli.output import aligned, echo, json_of
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_names import labelled
 from relevo.model.service_table import Connection, ConnectionFilter
@@ -101,9 +101,7 @@ def _show(reply: schema.ConnectionList, run_dir: str | None, *, drop: bool, coun
 
 
 def listing(connections: list[Connection], names: SubjectNames) -> list[str]:
-    rows = [_TITLES, *(_row(connection, names) for connection in connections)]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(_TITLES))]
-    return ["  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
+    return aligned([_TITLES, *(_row(connection, names) for connection in connections)])
 
 
 def _row(connection: Connection, names: SubjectNames) -> tuple[str, ...]:

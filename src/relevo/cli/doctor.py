@@ -20,7 +20,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.cli import path_check
 from relevo.cli.options import PATH, config_id_option, run_dir_option
-from relevo.cli.output import echo, json_of
+from relevo.cli.output import aligned, echo, json_of
 from relevo.daemon import sandbox
 from relevo.daemon.components import ROLES
 from relevo.daemon.config.compile_file import blocking_error, compile_file
@@ -102,9 +102,8 @@ def doctor(file: str | None, *, as_json: bool, load: bool, config_id: str | None
     if as_json:
         echo(json_of([*results, *map(_extension_result, extensions)]))
     else:
-        width = max(len(result.name) for result in results)
-        for result in results:
-            echo(f"{'ok' if result.ok else '--'}  {result.name:{width}}  {result.found}")
+        for line in aligned([("ok" if result.ok else "--", result.name, result.found) for result in results]):
+            echo(line)
         for extension in extensions:
             _print_extension(extension)
     sys.exit(0 if ipvs_plane.ok or ebpf_plane.ok else 1)  # the proxy data plane works everywhere, so it is ignored here

@@ -7,6 +7,7 @@ import io
 import os
 import re
 import sys
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -55,6 +56,12 @@ def echo_error(error: RelevoError) -> None:
     echo(f"relevo: {error}", err=True)
     if error.hint:
         echo(f"  hint: {error.hint}", err=True)
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return the lines of a table in which each column is as wide as its longest cell."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 def json_of(value: Any) -> bytes:

@@ -15,7 +15,7 @@ from typing import Final
 
 import click
 
-from relevo.cli.output import state_text
+from relevo.cli.output import aligned, state_text
 from relevo.model.service_table import SyncRole, SyncState
 from relevo.model.snapshot import Snapshot
 from relevo.non_utf8 import escape_unprintable
@@ -37,12 +37,10 @@ def node_table(snapshot: Snapshot) -> list[str]:
         if sync is not None and sync.roles:
             row.append(f"sync {_sync_state(node, sync)}")
         rows.append([*row, escape_unprintable(_service(node))])
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = []
-    for node, row in zip(nodes, rows, strict=True):
-        name, rest = row[0].ljust(widths[0]), "  ".join(map(str.ljust, row[1:], widths[1:])).rstrip()
-        rest = _shortened(rest, WIDTH - len(name) - 2)
-        lines.append(f"{name}  {rest.replace(node.role, state_text(node.role), 1)}")
+    for node, (name, *_), line in zip(nodes, rows, aligned(rows), strict=True):
+        rest = _shortened(line, WIDTH).removeprefix(name)
+        lines.append(name + rest.replace(node.role, state_text(node.role), 1))
     return lines
 
 
