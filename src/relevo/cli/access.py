@@ -6,7 +6,6 @@ intended: a prefix with host bits set, and prefixes that together cover a whole 
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Collection
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_interface, ip_network
 from typing import Final
@@ -16,7 +15,7 @@ import click
 from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli.options import run_dir_option
-from relevo.cli.output import echo, json_of
+from relevo.cli.output import echo, has_terminal, json_of
 from relevo.errors import ControlError
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.service_table import ConnectionFilter
@@ -63,7 +62,7 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
     versions = _covered_families(networks.values()) if action == "deny" else []
     for warning in warnings:
         echo(f"relevo: {warning}", err=True)
-    if action == "deny" and (warnings or versions) and not yes and _has_terminal():
+    if action == "deny" and (warnings or versions) and not yes and has_terminal():
         _confirm_deny(run_dir, networks.values(), versions)
     deny, allow, forget = (list(prefix) if name == action else [] for name in ACTIONS)
     request = schema.Access(deny=deny, allow=allow, forget=forget, limit=limit)
@@ -101,10 +100,6 @@ def _covered_families(networks: Collection[Network]) -> list[str]:
         "IPv6": any(not network.prefixlen for network in ipv6),
     }
     return [version for version, is_whole in whole.items() if is_whole]
-
-
-def _has_terminal() -> bool:
-    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
 
 
 def _confirm_deny(run_dir: str | None, networks: Collection[Network], versions: list[str]) -> None:

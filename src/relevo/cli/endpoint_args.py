@@ -14,7 +14,7 @@ from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model import Protocol
 from relevo.model.service_names import normalise, served_ports, server_and_service
 from relevo.model.service_table import ConnectionFilter
-from relevo.model.snapshot import Snapshot
+from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe.resolve_names import ServerIndex, resolve_services
 
 NAMES_TIMEOUT_S: Final = 5.0
@@ -72,7 +72,7 @@ def mark_of(virtual: EndpointArg | str, run_dir: str | None) -> int:
         return 0
     if mark := re.fullmatch(r"mark (\d{1,10})", normalise(virtual)[1]):  # no service needs to have this mark
         return int(mark[1])
-    members = resolve_services(request_daemon(run_dir, schema.Status()).require("balancer").balancer.services, virtual)
+    members = resolve_services(_services(run_dir), virtual)
     return members[0].mark if len(members) == 1 else 0
 
 
@@ -80,7 +80,7 @@ def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[E
     """Return the endpoint itself, or the endpoints of the named group's members."""
     if isinstance(virtual, EndpointArg):
         return [virtual]
-    services = request_daemon(run_dir, schema.Status()).require("balancer").balancer.services
+    services = _services(run_dir)
     members = resolve_services(services, virtual)
     if not members:
         raise UnknownName(f"'{virtual}' is neither ADDRESS:PORT nor the name of a virtual server")
@@ -99,11 +99,15 @@ def server_endpoints(server: EndpointArg | str, run_dir: str | None) -> list[End
     """Return the endpoint itself, or the endpoints of the real servers with this name. No two of them overlap."""
     if isinstance(server, EndpointArg):
         return [server]
-    named = ServerIndex(request_daemon(run_dir, schema.Status()).require("balancer").balancer.services).resolve(server)
+    named = ServerIndex(_services(run_dir)).resolve(server)
     if not named:
         raise UnknownName(f"'{server}' is neither ADDRESS:PORT nor the name of a real server")
     endpoints = dict.fromkeys(EndpointArg(real.address, real.port) for _, real in named)
     return [endpoint for endpoint in endpoints if not endpoint.port or EndpointArg(endpoint.address) not in endpoints]
+
+
+def _services(run_dir: str | None) -> tuple[ServiceSnapshot, ...]:
+    return request_daemon(run_dir, schema.Status()).require("balancer").balancer.services
 
 
 def snapshot_for_names(run_dir: str | None) -> Snapshot | None:

@@ -73,12 +73,13 @@ def events(
     TIME is 3:12, yesterday, "yesterday 22:00", 2h, 2027-01-10 or 2027-01-10T03:12:00Z. Times are in the local time zone (TZ).
     """
     try:
-        period(since, until, time.time())
+        since_at, until_at = period(since, until, time.time())
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if until and follow:
         raise click.UsageError("--follow cannot be combined with --until")
-    request = _period_request(since, until) if since or until else schema.Events(limit=0)  # fetch all: names are filtered here
+    # Fetch all events of the period, because the names are filtered here.
+    request = schema.Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
     if lines is None:
         lines = 0 if since or until else DEFAULT_LINES
     snapshot = snapshot_for_names(run_dir) if names or not as_json else None
@@ -88,11 +89,6 @@ def events(
         for event in matching[-lines:]:  # [-0:] is all of them
             echo(json_of(event) if as_json else format_event(event, labels), styled=True)
         lines = 0  # the limit applies only to past events
-
-
-def _period_request(since: str, until: str) -> schema.Events:
-    since_at, until_at = period(since, until, time.time())
-    return schema.Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
 
 
 def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:

@@ -44,9 +44,6 @@ def failover(instance: str | None, back: bool, keep: bool, force: bool, as_json:
     if not instance and not (keep or back):
         raise click.UsageError("name an instance or bgp, or use --keep for the whole node")
     result = request_daemon(run_dir, schema.Failover(instance or "", back=back, keep=keep, force=force))
-    if keep and not result.maintenance:
-        text = "the failover is complete, but the running daemon is too old for --keep"
-        raise ControlError(text, hint="the node takes its VIPs back when the daemon restarts; repeat the command then")
     subject = instance or "all instances"
     if as_json:
         echo(json_of(result))

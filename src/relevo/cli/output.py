@@ -99,6 +99,11 @@ def _ascii_fallback(error: UnicodeError) -> tuple[str, int]:
     return "".join(_ASCII_FALLBACKS.get(c) or c.encode("ascii", "backslashreplace").decode() for c in unencodable), error.end
 
 
+def has_terminal() -> bool:
+    """Whether the user can see a prompt and answer it."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+
+
 def state_text(text: str) -> str:
     """Colour a state name if the output supports it. ``echo`` passes the escape codes through only with ``styled``."""
     if os.environ.get("NO_COLOR") or not sys.stdout.isatty():  # https://no-color.org

@@ -19,7 +19,7 @@ import msgspec
 from relevo import __version__
 from relevo.cli.events import format_event
 from relevo.cli.options import PATH
-from relevo.cli.output import echo, json_of
+from relevo.cli.output import echo, echo_error, json_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
 from relevo.host.files.open_regular_file import NotRegularFile, open_regular
@@ -114,9 +114,7 @@ def _read_recording(path: str) -> bytes:
 
 
 def _exit_unreadable(file: str, reason: str, hint: str) -> NoReturn:
-    echo(f"relevo: {file}: {reason}", err=True)
-    if hint:
-        echo(f"  hint: {hint}", err=True)
+    echo_error(RecordingError(f"{file}: {reason}", hint=hint))
     sys.exit(STATUS_UNREADABLE)
 
 

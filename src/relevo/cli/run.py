@@ -12,11 +12,12 @@ from typing import Final
 import click
 
 from relevo.cli.options import PATH, config_id_option, run_dir_option
-from relevo.cli.output import echo
+from relevo.cli.output import echo, echo_error
 from relevo.daemon.config.reader_process import load_in_child
 from relevo.daemon.config.rejected_file import was_rejected
 from relevo.daemon.launch import Start, send_to_daemon
 from relevo.daemon.options import Options
+from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.run_dir import runtime_directory
 from relevo.host.files.state_dir import fallback_warnings, state_directory
@@ -44,9 +45,7 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
     """Run the daemon in the foreground. SIGHUP reloads the file, SIGTERM stops gracefully."""
     loaded = load_in_child(file, config_id, strict=strict)
     if loaded.error:
-        echo(f"relevo: {loaded.error}", err=True)
-        if loaded.hint:
-            echo(f"  hint: {loaded.hint}", err=True)
+        echo_error(ConfigurationError(loaded.error, hint=loaded.hint))
         sys.exit(EXIT_NO_CONFIGURATION)
     for diagnostic in loaded.rendered:
         echo(diagnostic, err=True)

@@ -16,7 +16,7 @@ import click
 
 from relevo.cli.load_config import compile_or_exit
 from relevo.cli.options import PATH
-from relevo.cli.output import echo, json_of
+from relevo.cli.output import echo, echo_error, json_of
 from relevo.config import STATUS_UNREADABLE, Severity
 from relevo.daemon.config.compile_file import blocking_error
 from relevo.errors import ConfigurationError, RelevoError
@@ -65,7 +65,7 @@ def simulate(files: tuple[str, ...], hours: int, timeout: int, seed: int | None,
     try:
         cluster = build_cluster(_read(files, ids))
     except ConfigurationError as error:  # handled here, because the default status, 1, would mean a violation
-        echo(f"relevo: {error}" + (f"\n  hint: {error.hint}" if error.hint else ""), err=True)
+        echo_error(error)
         sys.exit(STATUS_UNREADABLE)
     seeds = range(math.ceil(hours * 3600 / SCENARIO_S)) if seed is None else range(seed, seed + 1)
     report = _run_scenarios(cluster, seeds, timeout, keep_timeline=seed is not None)

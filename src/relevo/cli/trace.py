@@ -64,9 +64,8 @@ def trace(
     server that is shown. Exit 1 if no server would receive the connection.
     """
     client_is_ipv6 = ":" in client.address
-    if virtual is not None and (
-        named_mark := mark_of(virtual, run_dir)
-    ):  # "mark 7" selects the service regardless of the address
+    # "mark 7" selects the service regardless of the address.
+    if virtual is not None and (named_mark := mark_of(virtual, run_dir)):
         mark = named_mark
         virtual = EndpointArg("::" if client_is_ipv6 else "0.0.0.0")  # noqa: S104 - nothing listens there
     if watch and mark:
@@ -90,9 +89,8 @@ def trace(
         ]
         _watch(run_dir, filters, as_json=as_json)
         return
-    reachable = [
-        endpoint for endpoint in endpoints if (":" in endpoint.address) is client_is_ipv6
-    ]  # a group may contain both address families
+    # A group may contain both address families.
+    reachable = [endpoint for endpoint in endpoints if (":" in endpoint.address) is client_is_ipv6]
     served = [_trace(client, endpoint, mark, run_dir, as_json=as_json) for endpoint in reachable or endpoints]
     if not all(served):
         raise SystemExit(1)

@@ -75,7 +75,7 @@ def changes(monkeypatch: pytest.MonkeyPatch) -> list[schema.Access]:
 def test_suspicious_deny_prompts_on_a_terminal(
     prefixes: str, who: str, changes: list[schema.Access], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(access, "_has_terminal", lambda: True)
+    monkeypatch.setattr(access, "has_terminal", lambda: True)
     words = ["deny", *prefixes.split()]
     refused = CliRunner().invoke(access.access, words, input="\n")
     assert f"Deny {who} (open or recently closed connections:" in refused.stderr

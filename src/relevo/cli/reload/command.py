@@ -66,10 +66,7 @@ def reload(
     if rollback and (copy or force or (verify and not all_nodes)):
         raise click.UsageError("--rollback cannot be combined with --verify, --copy or --force")
     if verify or all_nodes:
-        from relevo.cli.reload.reload_progress import (
-            Options,
-            reload_verified,
-        )  # imported lazily: a plain reload must start quickly
+        from relevo.cli.reload.reload_progress import Options, reload_verified  # a plain reload must start quickly
 
         sys.exit(reload_verified(run_dir, Options(all_nodes, copy, rollback, force, yes), as_json=as_json))
     if yes:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.api.schema import Awaited, VerificationResult
-from relevo.cli.output import echo, json_of
+from relevo.cli.output import echo, has_terminal, json_of
 from relevo.cli.reload.distribution.copy_to_peers import Distribution
 from relevo.cli.reload.distribution.shell import Operator
 from relevo.cli.reload.plan import PARTLY_APPLIED, plan_paragraphs
@@ -146,7 +146,3 @@ class _Command:
             return False
         echo(f"{question} [y/N] ", nl=False, err=True)
         return sys.stdin.readline().strip().lower() in ("y", "yes")
-
-
-def has_terminal() -> bool:
-    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
