@@ -197,9 +197,7 @@ class EventCache:
         while True:
             request = schema.Events(after=self._last_number(), started_at=self.started_at, wait_s=WAIT_S)
             response = await self._request_with_retry(request)
-            if any(
-                event.state == EventState.CAUSE_FOUND for event in response.events
-            ):  # the daemon has updated the reason of earlier events
+            if any(event.state == EventState.CAUSE_FOUND for event in response.events):  # earlier events have a new reason
                 self._reset(await self._request_with_retry(_WHOLE_HISTORY))
             elif response.started_at != self.started_at:
                 self._reset(response)

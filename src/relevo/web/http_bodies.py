@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+from http import HTTPStatus
 from typing import Final
 
+from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -15,25 +17,20 @@ BODY_TIMEOUT_S: Final = 10.0
 """Timeout for receiving a request body, in seconds."""
 
 
-class BodyTooLarge(Exception):
-    """The body is larger than ``MAX_BODY`` bytes."""
-
-
-class BodyTimeout(Exception):
-    """The body was not received within ``BODY_TIMEOUT_S``."""
-
-
 async def read_body(request: Request) -> bytes:
-    """Return the body of a request. Raise ``BodyTooLarge`` or ``BodyTimeout`` as soon as a limit is exceeded."""
+    """Return the body of a request. Raise ``HTTPException`` as soon as a limit is exceeded."""
     body = bytearray()  # ``Content-Length`` is not used, because a client can omit it and send indefinitely
     try:
         async with asyncio.timeout(BODY_TIMEOUT_S):
             async for chunk in request.stream():
                 body += chunk
                 if len(body) > MAX_BODY:
-                    raise BodyTooLarge
+                    reason = f"the request body exceeds the limit of {MAX_BODY} bytes"
+                    raise HTTPException(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, reason)
     except TimeoutError:
-        raise BodyTimeout from None
+        reason = f"the request body was not received within {BODY_TIMEOUT_S:g} s"
+        # The start of the next request is unknown (RFC 9110 §15.5.9).
+        raise HTTPException(HTTPStatus.REQUEST_TIMEOUT, reason, {"Connection": "close"}) from None
     return bytes(body)
 
 
