@@ -19,8 +19,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -29,13 +28,12 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.daemon.config.compile_file import flat_text
 from relevo.errors import ControlError, LabError
-from relevo.host import libc
 from relevo.lab import servers
 from relevo.lab.adapt_config import Changes, adapt_config, script_flag_name
 from relevo.lab.backends import LOCALHOST, Backend
 from relevo.lab.dashboards import web_block
 from relevo.lab.namespaces import netlink
-from relevo.lab.processes import Processes, log_to
+from relevo.lab.processes import Processes
 from relevo.lab.topology import Host, Service, Topology
 from relevo.model.snapshot import Snapshot
 from relevo.non_utf8 import encode_lossless
@@ -68,7 +66,7 @@ class Cluster(Processes):
     def __enter__(self) -> Cluster:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(self, *_: object) -> None:
         if os.getpid() == self._owner:  # skip the clean-up if an exception unwinds a forked child
             self.close()
 
@@ -132,18 +130,13 @@ class Cluster(Processes):
 
     def start_director(self, director: Host) -> None:
         """Start a director's daemon with its configuration file, adapted to the backend."""
-        file, log = self._adapted_file(director), self.log_file(director)
         run_dir, state_dir = self.run_dir(director), self.directory / f"{director.name}-state"
-
-        def exec_daemon() -> NoReturn:
-            libc.die_with_parent(signal.SIGTERM)  # not SIGKILL: the daemon must stop its workers and its data plane
-            log_to(log)
-            options = ["-f", file, "--run-dir", str(run_dir), "--state-dir", str(state_dir), "--log-console"]
-            if director.config_id is not None:
-                options += ["-i", director.config_id]
-            os.execv(sys.executable, [sys.executable, "-m", "relevo", "run", *options])
-
-        self._start(director.name, director, exec_daemon)
+        argv = [sys.executable, "-m", "relevo", "run", "-f", self._adapted_file(director)]
+        argv += ["--run-dir", str(run_dir), "--state-dir", str(state_dir), "--log-console"]
+        if director.config_id is not None:
+            argv += ["-i", director.config_id]
+        # Not SIGKILL: the daemon must stop its workers and its data plane.
+        self.run_in(director, director.name, argv, self.log_file(director), signal.SIGTERM)
         self._wait_for_daemon(director)
 
     def _adapted_file(self, director: Host) -> str:

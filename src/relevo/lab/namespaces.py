@@ -126,9 +126,7 @@ def unavailable_reason() -> str:
             os.write(writer, str(error).encode()[:200] or b"refused")
         os._exit(0)  # this also deletes the namespace and its links
     os.close(writer)  # otherwise the read would never reach EOF
-    answer = b""
-    while data := os.read(reader, 200):
-        answer += data
-    os.close(reader)
+    with open(reader, "rb") as pipe:
+        answer = pipe.read()
     os.waitpid(pid, 0)
     return answer.decode("utf-8", "replace")

@@ -26,12 +26,14 @@ class Processes:
         self.backend = backend
         self._processes: dict[str, int] = {}
 
-    def run_in(self, host: Host, key: str, argv: list[str], log: Path) -> None:
-        """Start a program on a host, with its output in ``log``. It is killed when the lab exits."""
+    def run_in(self, host: Host, key: str, argv: list[str], log: Path, at_exit: int = signal.SIGKILL) -> None:
+        """Start a program on a host, with its output appended to ``log``. It gets the signal ``at_exit`` if the lab dies."""
 
         def exec_program() -> NoReturn:
-            libc.die_with_parent()
-            log_to(log)
+            libc.die_with_parent(at_exit)
+            output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+            os.dup2(output, 1)
+            os.dup2(output, 2)
             os.execv(argv[0], argv)
 
         self._start(key, host, exec_program)
@@ -83,13 +85,6 @@ class Processes:
             if pid == 0:  # the child never leaves the context, so it stays in the namespace
                 _run_child(key, parent, work)
         self._processes[key] = pid
-
-
-def log_to(file: Path) -> None:
-    """Append this process's stdout and stderr to a file."""
-    output = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-    os.dup2(output, 1)
-    os.dup2(output, 2)
 
 
 def _exits_in_time(pid: int) -> bool:

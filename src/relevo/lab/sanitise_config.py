@@ -99,11 +99,12 @@ class _Sanitiser:
         elif block == "vrrp_script":  # ``adapt_config`` replaces its command or check
             return
         elif statement.keyword == "MISC_CHECK":
-            self._replace_misc_check(statement, tcp=tcp)
+            self._replace_check(statement, "misc_path", ("misc_path", "misc_timeout", "misc_dynamic", "user"), tcp=tcp)
         elif statement.keyword == "DNS_CHECK":
-            self._replace_dns_check(statement, tcp=tcp)
+            self._replace_check(statement, statement.keyword, ("name", "type"), tcp=tcp)
         elif statement.keyword in _DATABASE_CHECKS:
-            self._replace_database_check(statement)
+            names = [setting.name for setting in _DATABASE_CHECKS[statement.keyword].settings]
+            self._replace_check(statement, statement.keyword, (*names, *(f"{name}_file" for name in names)), tcp=True)
         else:
             if not self._has_namespace and statement.keyword != "smtp_server":  # smtp_server is always redirected to an inbox
                 _reject_ipv6(statement)
@@ -118,29 +119,15 @@ class _Sanitiser:
             return not any(inner.keyword in ("announce", "group") for inner in statement.block or ())
         return any(statement.keyword in table.get(block, "").split() for table in self._tables)
 
-    def _replace_misc_check(self, check: Statement, *, tcp: bool) -> None:
-        """Replace a script check by a TCP or UDP check with the same timing, as the drill needs a check that detects failures."""
-        self.removed.add("misc_path")
+    def _replace_check(self, check: Statement, reported: str, own_keywords: tuple[str, ...], *, tcp: bool) -> None:
+        """Replace a check by a check of the port with the same timing.
+
+        The drill needs a check that detects failures, but the lab runs no scripts, and has neither DNS servers nor databases.
+        """
+        self.removed.add(reported)
         self.edits.replace_word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
         for inner in check.block or ():
-            if inner.keyword in ("misc_path", "misc_timeout", "misc_dynamic", "user"):
-                self.edits.remove(inner)
-
-    def _replace_dns_check(self, check: Statement, *, tcp: bool) -> None:
-        """Replace a DNS check by a check of the port, because the lab has no DNS servers."""
-        self.removed.add(check.keyword)
-        self.edits.replace_word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
-        for inner in check.block or ():
-            if inner.keyword in ("name", "type"):
-                self.edits.remove(inner)
-
-    def _replace_database_check(self, check: Statement) -> None:
-        """Replace a database check by a TCP check with the same timing, because the lab's servers are web servers."""
-        self.removed.add(check.keyword)
-        self.edits.replace_word(check, 0, "TCP_CHECK")
-        settings = {setting.name for setting in _DATABASE_CHECKS[check.keyword].settings}
-        for inner in check.block or ():
-            if inner.keyword.removesuffix("_file") in settings:
+            if inner.keyword in own_keywords:
                 self.edits.remove(inner)
 
 

@@ -110,12 +110,10 @@ class Expectations:
         """Return the host of a real or sorry server."""
         return self._topology.server_at(self.lab_endpoint(server).address)
 
-    def lab_service_of(self, server: Endpoint) -> Service:
-        """Return the lab service that listens on the TCP port of a real or sorry server."""
-        port = self.lab_endpoint(server).port
-        return next(
-            lab_service for lab_service in self.host_of(server).services if lab_service.port == port and lab_service.kind != "udp"
-        )
+    def listener_of(self, server: Endpoint) -> tuple[Host, Service]:
+        """Return the host of a real or sorry server, and the lab service that listens on its TCP port."""
+        host, port = self.host_of(server), self.lab_endpoint(server).port
+        return host, next(service for service in host.services if service.port == port and service.kind != "udp")
 
     def host_names(self, service: VirtualServer) -> list[str]:
         """Return the host name of each real server. A host that serves two ports is listed twice."""

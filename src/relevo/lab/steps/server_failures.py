@@ -102,15 +102,11 @@ class ServerFailureSteps(Steps):
 
     def _stop(self, servers: Sequence[RealServer]) -> None:
         for server in servers:
-            self.cluster.stop_service(
-                self.expectations.host_of(server.endpoint), self.expectations.lab_service_of(server.endpoint)
-            )
+            self.cluster.stop_service(*self.expectations.listener_of(server.endpoint))
 
     def _start(self, servers: Sequence[RealServer]) -> None:
         for server in servers:
-            self.cluster.start_service(
-                self.expectations.host_of(server.endpoint), self.expectations.lab_service_of(server.endpoint)
-            )
+            self.cluster.start_service(*self.expectations.listener_of(server.endpoint))
 
     def _expect_mails(self, servers: Sequence[RealServer], *, up: bool) -> None:
         """Wait until every service with these servers has detected the change, at its own interval; then expect the emails."""
