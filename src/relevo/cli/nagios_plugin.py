@@ -19,6 +19,7 @@ from relevo.cli.status_summary import all_is_well
 from relevo.errors import RelevoError
 from relevo.model.problem_kinds import Level
 from relevo.model.snapshot import Snapshot
+from relevo.model.vrrp_state import VrrpState
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.problem_grouping import truncate_fairly
 
@@ -65,7 +66,7 @@ def _performance_data(health: NodeHealth, snapshot: Snapshot) -> str:
     return " ".join(
         (
             problems,
-            f"masters={sum(instance.state == 'MASTER' for instance in instances)};;;0;{len(instances)}",
+            f"masters={sum(instance.state == VrrpState.MASTER for instance in instances)};;;0;{len(instances)}",
             f"services_up={balancer.services_up};;;0;{len(balancer.services)}",
             f"servers_up={balancer.total('servers_up')};;;0;{balancer.total('server_count')}",
             f"active={balancer.total('active')};;;0",

@@ -40,6 +40,7 @@ from relevo.model.service_names import labelled, server_label, titled
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe import explain
+from relevo.observe.health import MAX_LISTED
 from relevo.observe.resolve_names import SubjectNames
 
 POLL_S: Final = 1.0
@@ -189,7 +190,7 @@ def _no_server_reason(service: ServiceState | None) -> str:
 def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
     """List the servers that are up but that this client cannot be sent to."""
     unused = [real for real in virtual.real_servers if real.unused]
-    named = [f"{server_label(real)}: {explain.remarks(real, now)[-1]}" for real in unused[: explain.MAX_LISTED]]
+    named = [f"{server_label(real)}: {explain.remarks(real, now)[-1]}" for real in unused[:MAX_LISTED]]
     more = len(unused) - len(named)
     return [*named, f"{more} more"] if more else named
 

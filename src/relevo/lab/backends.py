@@ -219,7 +219,7 @@ class NamespaceBackend(Backend):
         with self._namespaces.inside(topology.client.name):  # like a director, it has none of this host's firewall rules
             planes = set(map(plane_in_lab, configurations))
         self._names_proxy = planes == {PlaneName.PROXY} and any(map(selection.depends_on_host, configurations))
-        if planes - {"proxy"}:
+        if planes - {PlaneName.PROXY}:
             prepare_packet_forwarding(topology)  # a proxy opens its own connections, so the servers need no setup
         for host in topology.hosts():
             with self._namespaces.inside(host.name), netlink() as ip:
@@ -306,7 +306,7 @@ def plane_in_lab(configuration: Configuration) -> str:
     try:
         return selection.choose(configuration, {"ebpf": "it needs Linux 6.1"} if kernel_version() < (6, 1) else {}).name
     except PlaneError:
-        return "proxy"
+        return PlaneName.PROXY
 
 
 def _bridge(topology: Topology, network: IPv4Network) -> str:

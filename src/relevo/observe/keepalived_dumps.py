@@ -257,7 +257,7 @@ def command_line(script: Script) -> str:
 
 def _script(script: VrrpScript, instances: Iterable[InstanceSnapshot]) -> Iterator[str]:
     # A snapshot contains a script's result only under the instances that track it.
-    trackers = (tracker for state in instances for tracker in state.trackers if tracker.kind == "script")
+    trackers = (tracker for state in instances for tracker in state.trackers if tracker.kind == TrackerKind.SCRIPT)
     good = any(tracker.value == 1 for tracker in trackers if tracker.name == script.name)
     yield f" VRRP Script = {script.name}"
     yield f"   Command = {command_line(script.command)}"

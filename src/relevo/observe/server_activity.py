@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from relevo.model import Forwarding, ServerOverride
+from relevo.model import Forwarding, Protocol, ServerOverride
 from relevo.model.plane_name import PlaneName
 from relevo.model.server_activity import ServerActivity
 from relevo.model.service_names import served_ports, server_label, service_label
 from relevo.model.service_table import ConnectionFilter
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.backup_readiness import vips_of
 from relevo.observe.remaining_capacity import overridden_servers
 
 AWAITS_SERVER_FIN: Final = "CLOSE_WAIT"
@@ -70,7 +71,7 @@ class ActivityReader:
         """Whether an entry in ``AWAITS_SERVER_FIN`` may exist that no scan has counted."""
         if not self._snapshot.balancer.slow_listing:
             return False
-        with_tcp = (server for service, server in self._active if service.mark or service.protocol == "TCP")
+        with_tcp = (server for service, server in self._active if service.mark or service.protocol == Protocol.TCP)
         return any(server.inactive and not self._is_one_way(server) for server in with_tcp)
 
     def _is_one_way(self, server: ServerSnapshot) -> bool:
@@ -113,11 +114,7 @@ def _label(service: ServiceSnapshot, server: ServerSnapshot) -> str:
 
 def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
     """Whether VRRP has placed the VIP of a service on another node. A firewall mark service may use any VIP."""
-    instances = [
-        instance
-        for instance in snapshot.vrrp.instances
-        if service.mark or any(address.partition("/")[0] == service.address for address in instance.addresses)
-    ]
+    instances = [instance for instance in snapshot.vrrp.instances if service.mark or service.address in vips_of((instance,))]
     return bool(instances) and all(instance.state in (VrrpState.BACKUP, VrrpState.FAULT) for instance in instances)
 
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
+from relevo.node.cluster.backup_readiness import vips_of
 from relevo.observe.cluster_nodes import Node, Role
 from relevo.web.formatting import Tone, tone_of
 
@@ -93,7 +94,7 @@ def _worst(boxes: Sequence[Box]) -> list[int]:
 def _serves(node: Node, service: ServiceSnapshot, snapshot: Snapshot) -> bool:
     """Whether a node receives the traffic of a service. One without a VIP of its own is attributed to every master."""
     for instance in snapshot.vrrp.instances:
-        if any(address.partition("/")[0] == service.address for address in instance.addresses):
+        if service.address in vips_of((instance,)):
             return node.is_master_of(instance.name)
     return node.role in (Role.MASTER, Role.ACTIVE)
 

@@ -21,7 +21,9 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.model.server_states import ServiceStatus
 from relevo.model.service_table import SyncRole
 from relevo.model.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.model.tracker_kinds import TrackerKind
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.backup_readiness import vips_of
 from relevo.observe.certificates import server_certificates
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.keepalived_dumps import NAMES, STATES, dropped, short_address
@@ -272,9 +274,7 @@ def _standby(writer: MetricsWriter, snapshot: Snapshot) -> None:
     sync = snapshot.balancer.sync
     only_receives = sync is not None and sync.roles == (SyncRole.BACKUP,)
     routers = sorted(snapshot.vrrp.instances, key=lambda router: router.state == VrrpState.MASTER)  # a master's entry wins
-    is_remote = {
-        address.partition("/")[0]: router.state != VrrpState.MASTER for router in routers for address in router.addresses
-    }
+    is_remote = {vip: router.state != VrrpState.MASTER for router in routers for vip in vips_of((router,))}
     services = writer.for_each("relevo_service", ((_service_labels(service), service) for service in snapshot.balancer.services))
     standby = "Whether this node is a backup for the virtual server. Its active connections are then copies of the master's."
     services.gauge("standby", standby, lambda service: is_remote.get(service.address, only_receives))
@@ -333,7 +333,7 @@ def _keepalived(writer: MetricsWriter, snapshot: Snapshot) -> None:
         advertised = address_labels[: router.advertised] or [labels(iname=name, intf=interface, vrid=vrid, ip_address="")]
         states += [(series, _state(router)) for series in advertised]
         excluded_states += [(series, _state(router)) for series in address_labels[router.advertised :]]
-        results = {labels(name=tracker.name): tracker.value for tracker in router.trackers if tracker.kind == "script"}
+        results = {labels(name=tracker.name): tracker.value for tracker in router.trackers if tracker.kind == TrackerKind.SCRIPT}
         passing += [(series, 0 not in results.values()) for series in address_labels]
         scripts |= {series: result or 0 for series, result in results.items()}
     writer.gauge("keepalived_up", "Status", unlabelled(not snapshot.missing_reason("vrrp")))

@@ -15,6 +15,7 @@ from relevo.model.reason import SENTENCES, SHORTER_SENTENCES, Reason
 from relevo.model.snapshot import BalancerSnapshot
 from relevo.observe import explain
 from relevo.observe.event_history import EventState
+from relevo.observe.explain.routers import WAITING
 from relevo.observe.limit_usage import RESOURCE_LABELS
 from relevo.reload import plan_text
 from relevo.web.action_forms import BUTTONS, PROMPTS
@@ -52,7 +53,7 @@ def translatable_texts() -> set[str]:
                 positions = TRANSLATING_CALLS.get(getattr(node.func, "id", getattr(node.func, "attr", "")), ())
                 arguments = [node.args[position] for position in positions if position < len(node.args)]
                 texts |= {argument.value for argument in arguments if isinstance(argument, ast.Constant)}
-    for labels in (PROMPTS, BUTTONS, CHARTS, SERVER_CHARTS, RESOURCE_LABELS, explain.WAITING):
+    for labels in (PROMPTS, BUTTONS, CHARTS, SERVER_CHARTS, RESOURCE_LABELS, WAITING):
         texts |= set(labels.values())
     reasons = {
         text

@@ -14,9 +14,11 @@ from typing import Any, Final, NamedTuple
 
 from relevo.cli.top.cells import Line, Style, fit, style_of
 from relevo.cli.traffic_text import format_share, format_size
+from relevo.model.server_states import ServerStatus
 from relevo.model.service_names import title
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe import explain
+from relevo.observe.health import worst_check
 
 # -- rows and columns --------------------------------------------------------------------------------------------------
 
@@ -49,7 +51,7 @@ class Row(NamedTuple):
     @property
     def reason(self) -> str:
         """The override, if any, and the result of the last health check."""
-        parts = [*explain.remarks(self.server, self.at), explain.worst_check(self.server)]
+        parts = [*explain.remarks(self.server, self.at), worst_check(self.server)]
         return "; ".join(str(part) for part in parts if part)
 
 
@@ -91,7 +93,7 @@ def _server_name(row: Row) -> str:
 VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: row.service.display_name or title(row.service))
 REAL: Final = Column("n", "real server", 24, _server_name, sort_key=_server_name)
 # UP is sorted last.
-STATE: Final = Column("s", "state", 7, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state))
+STATE: Final = Column("s", "state", 7, lambda row: row.state, sort_key=lambda row: (row.state == ServerStatus.UP, row.state))
 WEIGHT: Final = _numeric_column("w", "weight", 7, lambda server: server.weight)
 ACTIVE: Final = _numeric_column("a", "active", 7, lambda server: server.established)
 HALF_OPEN: Final = _numeric_column("f", "half-open", 10, lambda server: server.half_open)
@@ -248,7 +250,7 @@ def _row_lines(row: Row, columns: list[Column], *, is_selected: bool) -> list[Li
     line = [(column.cell(column.text(row)) + " ", style_of(row.state) if column is STATE else Style.PLAIN) for column in columns]
     if is_selected:
         line = [("".join(text for text, _ in line), Style.CURSOR)]
-    is_simply_up = row.state == "UP" and not row.server.override
+    is_simply_up = row.state == ServerStatus.UP and not row.server.override
     if is_simply_up or not row.reason or REASON in columns:
         return [line]
     return [line, [(f"  {row.reason}", Style.DIM)]]

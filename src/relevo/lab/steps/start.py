@@ -8,6 +8,7 @@ from relevo.lab.steps.context import DetailedResult, Step, StepFailed, Steps
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.backup_readiness import vips_of
 
 
 class StartSteps(Steps):
@@ -70,8 +71,7 @@ class StartSteps(Steps):
         """Return a host's addresses from the kernel. On the loopback backend all hosts share them, so query the daemon."""
         if self.cluster.backend.name == "loopback":
             instances = self.cluster.snapshot(director).vrrp.instances
-            masters = (instance for instance in instances if instance.state == VrrpState.MASTER)
-            return {address.partition("/")[0] for instance in masters for address in instance.addresses}
+            return vips_of(instance for instance in instances if instance.state == VrrpState.MASTER)
         with self.cluster.backend.inside(director), netlink() as ip:
             return {entry.get_attr("IFA_LOCAL") or entry.get_attr("IFA_ADDRESS") for entry in ip.get_addr()}
 

@@ -9,16 +9,13 @@
 sentence may be reworded, together with its translation in ``web/locale``: programs read the snapshot, not these texts.
 """
 
-from relevo.observe.explain.routers import WAITING, instance, recently_dropped, route
+from relevo.observe.explain.routers import instance, route
 from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
 from relevo.observe.explain.servers import remarks, server
 from relevo.observe.explain.services import firewall, inactive_instance, is_filtering, not_master_here, service
 from relevo.observe.explain.subjects import explain
-from relevo.observe.health import MAX_LISTED, worst_check
 
 __all__ = [
-    "MAX_LISTED",
-    "WAITING",
     "Sentence",
     "explain",
     "firewall",
@@ -28,10 +25,8 @@ __all__ = [
     "instance",
     "is_filtering",
     "not_master_here",
-    "recently_dropped",
     "remarks",
     "route",
     "server",
     "service",
-    "worst_check",
 ]  # fmt: skip

@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from relevo.model.snapshot import BgpRouteSnapshot, DroppedSnapshot, InstanceSnapshot, Snapshot, TrackerSnapshot
+from relevo.model.snapshot import BgpRouteSnapshot, InstanceSnapshot, Snapshot, TrackerSnapshot
+from relevo.model.tracker_kinds import TrackerKind
 from relevo.model.trackers import PassesOn
 from relevo.model.vrrp_state import VrrpState
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
@@ -141,7 +142,8 @@ def _takeover_by_this_node(router: InstanceSnapshot) -> Iterator[Sentence]:
 
 def _dropped(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
     """Report another node whose adverts are rejected: each of the two nodes then treats the other as down."""
-    if (last := recently_dropped(router, now)) is not None:
+    last = router.dropped
+    if last is not None and now - last.at <= max(router.master_down_s, RECENT_S):  # the sender may still be active
         yield Sentence(
             "Adverts from {source} are being dropped, most recently {time} ago: {reason}.",
             source=last.source,
@@ -151,18 +153,12 @@ def _dropped(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
         yield Sentence("The sender may also be master; compare the two configurations with relevo pair.")
 
 
-def recently_dropped(router: InstanceSnapshot, now: float) -> DroppedSnapshot | None:
-    """Return the last rejected advert, if it is recent enough that the sender may still be active."""
-    last = router.dropped
-    return last if last is not None and now - last.at <= max(router.master_down_s, RECENT_S) else None
-
-
 def _tracked(tracker: TrackerSnapshot) -> Sentence:
     """Explain a tracker that has no result or causes a fault."""
     values = {"kind": tracker.kind, "name": tracker.name}
     if tracker.value is None:
         return Sentence("track_{kind} {name} has no result and is ignored.", **values)
-    if tracker.kind == "file":
+    if tracker.kind == TrackerKind.FILE:
         return Sentence("track_{kind} {name} has the value {number}, which causes FAULT state.", number=tracker.value, **values)
     if tracker.reverse:
         return Sentence("track_{kind} {name} is up, which causes FAULT state.", **values)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from relevo.model import ServerMode
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_states import ServerRole, ServerStatus
 from relevo.model.snapshot import CheckSnapshot, ServerSnapshot
@@ -154,9 +155,9 @@ def describe_override(real: ServerSnapshot, now: float) -> Reason | str:
         return real.override
     values = (real.overridden_by, format_duration(now - real.overridden_at))
     match real.override:
-        case "drain":
+        case ServerMode.DRAIN:
             phrase = Reason(ReasonKind.DRAINED_BY, values)
-        case "maint":
+        case ServerMode.MAINT:
             phrase = Reason(ReasonKind.DISABLED_BY, values)
         case _:
             phrase = Reason(ReasonKind.SET_BY, (real.override, *values))

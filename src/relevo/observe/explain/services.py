@@ -149,7 +149,7 @@ def keeps_vip_without_servers(snapshot: Snapshot, virtual: ServiceSnapshot) -> I
 def inactive_instance(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
     """Return the VRRP instance that holds an address, if this node is not its master."""
     for router in snapshot.vrrp.instances:
-        if router.state != VrrpState.MASTER and any(virtual.partition("/")[0] == address for virtual in router.addresses):
+        if router.state != VrrpState.MASTER and address in vips_of((router,)):
             return router
     return None
 

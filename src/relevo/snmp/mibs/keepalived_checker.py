@@ -288,9 +288,11 @@ def _traffic_columns(prefix: str, totals: Sequence[int], first_64: int, first_ra
 
 def _tunnel_columns(prefix: str, first: int) -> tuple[Column[Any], ...]:
     def column(offset: int, name: str, syntax: Syntax, read: Callable[[Tunnel], int | None]) -> Column[ServiceRow | ServerRow]:
-        return Column(
-            first + offset, prefix + name, syntax, lambda row: read(row.forwarding[1]) if row.forwarding[0] == "TUN" else None
-        )
+        def value(row: ServiceRow | ServerRow) -> int | None:
+            method, tunnel = row.forwarding
+            return read(tunnel) if method is Forwarding.TUN else None
+
+        return Column(first + offset, prefix + name, syntax, value)
 
     return (
         column(0, "TunnelType", INTEGER, lambda tunnel: _TUNNELS[tunnel.kind]),

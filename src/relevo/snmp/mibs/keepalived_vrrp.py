@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from relevo.model import SyncDaemon, SyncGroup, VirtualAddress, VrrpInstance
 from relevo.model.snapshot import InstanceSnapshot
+from relevo.model.tracker_kinds import TrackerKind
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.observe.keepalived_dumps import STATES, has_all_addresses, is_set
 from relevo.observe.keepalived_json import authentication_type
@@ -137,7 +138,7 @@ def _advert_interval(row: InstanceRow) -> int:
 def _tracks_interfaces(row: InstanceRow) -> bool:
     """Despite the name of its column, keepalived reports whether the instance has a ``track_interface`` list."""
     lists = next(lists for lists in row.node.snmp.instances if lists.name == row.instance.name)
-    return any(tracked.kind == "interface" for tracked in lists.tracked)
+    return any(tracked.kind is TrackerKind.INTERFACE for tracked in lists.tracked)
 
 
 def _has_scripts(owner: VrrpInstance | SyncGroup) -> bool:

@@ -21,8 +21,7 @@ from relevo.model.problem_kinds import Level
 from relevo.model.server_states import ServerStatus
 from relevo.model.service_table import Handshakes
 from relevo.model.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
-from relevo.observe.explain import worst_check
-from relevo.observe.health import health_of
+from relevo.observe.health import health_of, worst_check
 from relevo.observe.range_ports import RangePorts
 from relevo.observe.resolve_names import ServerIndex, resolve_services
 from relevo.web.api.arguments import PageArguments, ServerListArguments, ServiceListArguments, ServiceStatus, SummaryArguments
