@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from relevo.model.checks import PROBE_TYPES
 from relevo.probes.engine import Engine, run_probe
-from relevo.probes.probe_protocol import load_probes, supported_checks
+from relevo.probes.probe_protocol import load_probes
 
 load_probes(kind for kind in PROBE_TYPES if not kind.libraries)
 
-__all__ = ["Engine", "run_probe", "supported_checks"]
+__all__ = ["Engine", "run_probe"]

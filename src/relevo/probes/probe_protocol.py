@@ -200,10 +200,6 @@ def create_exchange(check: NetworkCheck) -> Exchange[Any]:
     return _EXCHANGES[type(check)](check)
 
 
-def supported_checks() -> frozenset[type]:
-    return frozenset(_EXCHANGES)
-
-
 def quote_reply(reply: bytes, secrets: Iterable[bytes], public: bytes = b"") -> str:
     """Return the beginning of a reply, or ``WITHHELD`` if that may repeat a secret.
 

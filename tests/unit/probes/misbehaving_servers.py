@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 import ssl
@@ -9,8 +10,10 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, HttpCheck, TcpCheck, Url
-from relevo.model.checks import CheckTiming
+from relevo.model.checks import CheckTiming, NetworkCheck
+from relevo.probes import run_probe
 
 TIMING = CheckTiming(delay_loop_s=1.0, retry=0, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
 ADDRESS = "127.0.43.1"
@@ -92,6 +95,15 @@ def tcp(target: Endpoint, timeout_s: float = 2.0, bind: Endpoint | None = None) 
 def http(target: Endpoint, *urls: Url, timeout_s: float = 2.0, **more: object) -> HttpCheck:
     pages = urls or (Url(path="/"),)
     return HttpCheck(timing=TIMING, connect=target, connect_timeout_s=timeout_s, urls=pages, **more)  # type: ignore[arg-type]
+
+
+def probe(check: NetworkCheck) -> Result:
+    """Run a check, which must end within a second of its timeouts."""
+    started = time.monotonic()
+    result = asyncio.run(run_probe(check))
+    connections = len(check.urls) if isinstance(check, HttpCheck) else 1
+    assert time.monotonic() - started < check.connect_timeout_s * connections + 1.0
+    return result
 
 
 def with_tls(tls: ssl.SSLContext, handle: Callable[[socket.socket], None]) -> Callable[[socket.socket], None]:

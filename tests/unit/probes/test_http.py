@@ -10,6 +10,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -25,19 +26,12 @@ from relevo.probes.http import HttpExchange, ProbeResponse, check_response
 from relevo.probes.probe_protocol import READ_SIZE
 from relevo.probes.regex_search import OVERLAP, WINDOW, RegexSearch
 from tests.forked import in_child
-from tests.support.waiting import async_wait_until
-from tests.unit.probes.misbehaving_servers import ADDRESS, OK, forever, http, read_request, responding, server, with_tls
+from tests.support.waiting import async_wait_until, wait_until
+from tests.unit.probes.misbehaving_servers import ADDRESS, OK, forever, http, probe, read_request, responding, server, with_tls
 from tests.unit.reasons import because
 
 HELLO = hashlib.md5(b"hello").hexdigest()
-SLACK_S = 1.0
-
-
-def probe(check: HttpCheck) -> Result:
-    started = time.monotonic()
-    result = asyncio.run(run_probe(check))
-    assert time.monotonic() - started < check.connect_timeout_s * len(check.urls) + SLACK_S
-    return result
+DIGESTED = Url(path="/", digest=HELLO)
 
 
 def probe_response(raw: bytes, *urls: Url, **more: object) -> Result:
@@ -45,30 +39,29 @@ def probe_response(raw: bytes, *urls: Url, **more: object) -> Result:
         return probe(http(target, *urls, **more))  # type: ignore[arg-type]
 
 
-def probe_with_memory(check: HttpCheck) -> tuple[Result, int]:
-    """Probe in a separate process; return the result and its memory growth in bytes."""
+def probe_in_16_mb(check: HttpCheck) -> Result:
+    """Probe in a separate process, whose memory must grow by less than that."""
 
     def measure() -> tuple[Result, int]:
         before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         result = asyncio.run(run_probe(check))
         return result, (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) * 1024
 
-    return in_child(measure)
+    result, grown = in_child(measure)
+    assert grown < 16 << 20
+    return result
 
 
 # -- valid responses ------------------------------------------------------------------------------------------------------
 
 
-def test_a_page_with_status_200_passes() -> None:
-    assert probe_response(OK) == Result(detail="status 200")
-
-
-def test_shoutcast_response_passes() -> None:
-    assert probe_response(b"ICY 200 OK\r\nicy-name: radio\r\n\r\nmusic") == Result(detail="status 200")
+@pytest.mark.parametrize("raw", [OK, b"ICY 200 OK\r\nicy-name: radio\r\n\r\nmusic"], ids=["HTTP", "SHOUTcast"])
+def test_a_page_with_status_200_passes(raw: bytes) -> None:
+    assert probe_response(raw) == Result(detail="status 200")
 
 
 def test_a_page_with_the_right_digest_passes_and_with_a_wrong_one_fails() -> None:
-    assert probe_response(OK, Url(path="/", digest=HELLO)).passed
+    assert probe_response(OK, DIGESTED).passed
     wrong = probe_response(OK, Url(path="/x", digest="0" * 32))
     assert wrong == Result(Failure.DIGEST, f"{HELLO} for /x, expected {'0' * 32}")
 
@@ -103,7 +96,7 @@ def test_wrong_status_reports_expected_codes() -> None:
 
 def test_digest_alone_requires_a_successful_status() -> None:
     missing = b"HTTP/1.0 404 Not Found\r\n\r\nhello"
-    assert probe_response(missing, Url(path="/", digest=HELLO)).failure is Failure.STATUS
+    assert probe_response(missing, DIGESTED).failure is Failure.STATUS
     assert probe_response(missing, Url(path="/", digest=HELLO, status_codes=((404, 404),))).passed
 
 
@@ -113,19 +106,17 @@ def test_a_status_passes_exactly_if_some_range_has_it(status: int, ranges: list[
     assert check_response(url, ProbeResponse(status)).passed == any(status in range(low, high + 1) for low, high in ranges)
 
 
-def test_chunked_body_is_decoded_for_digest() -> None:
-    chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3;x=y\r\nllo\r\n0\r\nA: b\r\n\r\n"
-    assert probe_response(chunked, Url(path="/", digest=HELLO)).passed
-
-
-def test_a_body_that_ends_with_the_connection_is_read_to_its_end() -> None:
-    assert probe_response(b"HTTP/1.0 200 OK\r\n\r\nhello", Url(path="/", digest=HELLO)).passed
-
-
-def test_interim_responses_are_skipped() -> None:
-    assert probe_response(
-        b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n" + OK, Url(path="/", digest=HELLO)
-    ).passed
+@pytest.mark.parametrize(
+    "raw",
+    [
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3;x=y\r\nllo\r\n0\r\nA: b\r\n\r\n",
+        b"HTTP/1.0 200 OK\r\n\r\nhello",
+        b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n" + OK,
+    ],
+    ids=["chunked", "ends with the connection", "after interim responses"],
+)
+def test_digest_is_that_of_the_decoded_body(raw: bytes) -> None:
+    assert probe_response(raw, DIGESTED).passed
 
 
 def test_response_without_body_has_empty_digest() -> None:
@@ -211,7 +202,7 @@ def test_bindto_sets_source_address() -> None:
 )
 def test_malformed_response_with_status_line_passes_with_its_body(raw: bytes) -> None:
     assert probe_response(raw).passed
-    assert probe_response(raw, Url(path="/", digest=HELLO)).passed
+    assert probe_response(raw, DIGESTED).passed
 
 
 def test_response_truncated_in_headers_still_has_status() -> None:
@@ -227,11 +218,7 @@ def test_response_in_single_bytes_passes() -> None:
             time.sleep(0.001)
 
     with server(drip) as target:
-        assert probe(http(target, Url(path="/", digest=HELLO))).passed
-
-
-def test_four_digit_status_is_rejected() -> None:
-    assert not probe_response(b"HTTP/1.1 2000 OK\r\n\r\nhello").passed
+        assert probe(http(target, DIGESTED)).passed
 
 
 # -- responses that fail --------------------------------------------------------------------------------------------------
@@ -249,6 +236,7 @@ def test_four_digit_status_is_rejected() -> None:
         (b"220 mail.example.com ESMTP\r\n", "the response begins with '220 mail.example.com ESMTP\\r\\n'"),
         (b"HTTP/1.1 OK\r\n\r\n", "the response begins with 'HTTP/1.1 OK\\r\\n\\r\\n'"),
         (b"HTTP/1.1 20\r\n\r\n", "the response begins with 'HTTP/1.1 20\\r\\n\\r\\n'"),
+        (b"HTTP/1.1 2000 OK\r\n\r\n", "the response begins with 'HTTP/1.1 2000 OK\\r\\n\\r\\n'"),
         (b"\x16\x03\x01\x00\xff", "the response begins with '\\x16\\x03\\x01\\x00�'"),
     ],
 )
@@ -265,22 +253,21 @@ def test_non_http_response_fails_and_is_quoted(raw: bytes, detail: str) -> None:
     ids=["invalid chunk size", "endless chunk size"],
 )
 def test_invalid_body_framing_fails_digest_check(raw: bytes) -> None:
-    assert probe_response(raw, Url(path="/", digest=HELLO)) == Result(Failure.NOT_HTTP, "invalid body framing")
+    assert probe_response(raw, DIGESTED) == Result(Failure.NOT_HTTP, "invalid body framing")
     assert probe_response(raw).passed  # the check has no digest
 
 
 def test_digest_decides_whether_a_short_body_passes() -> None:
-    page = Url(path="/", digest=HELLO)
-    assert probe_response(OK.replace(b"5", b"10"), page).passed
-    assert probe_response(OK[:-2], page).failure is Failure.DIGEST
-    assert probe_response(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel", page).failure is Failure.DIGEST
+    assert probe_response(OK.replace(b"5", b"10"), DIGESTED).passed
+    assert probe_response(OK[:-2], DIGESTED).failure is Failure.DIGEST
+    assert probe_response(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel", DIGESTED).failure is Failure.DIGEST
 
 
 @settings(max_examples=60)
 @given(st.binary(max_size=300))
 def test_garbage_never_breaks_the_probe(raw: bytes) -> None:
     for front in (b"", b"HTTP/1.1 200 OK\r\n"):
-        result = probe_response(front + raw, Url(path="/", digest=HELLO), timeout_s=1.0)
+        result = probe_response(front + raw, DIGESTED, timeout_s=1.0)
         assert result.failure in (None, Failure.NOT_HTTP, Failure.DIGEST, Failure.STATUS, Failure.CONNECTION_RESET)
 
 
@@ -317,12 +304,9 @@ def test_server_that_sends_nothing_for_the_timeout_fails(handle: Callable[[socke
     assert result == Result(Failure.TIMEOUT, because("no response within 0.3 s"))
 
 
-def test_timeout_restarts_with_each_read_until_the_probe_is_interrupted() -> None:
+async def test_timeout_restarts_with_each_read_until_the_probe_is_interrupted() -> None:
     """The status of an endless stream is evaluated; endless headers, and an endless body that is needed, fail."""
     timeout_s = 0.4
-
-    async def probe_all(*checks: HttpCheck) -> list[Result]:
-        return await asyncio.gather(*map(run_probe, checks))
 
     with (
         server(forever(b"HTTP/1.1 200 OK\r\n\r\n", b"x", pause_s=0.01)) as stream,
@@ -334,7 +318,7 @@ def test_timeout_restarts_with_each_read_until_the_probe_is_interrupted() -> Non
             http(headers, timeout_s=timeout_s),
         )
         started = time.monotonic()
-        results = asyncio.run(probe_all(*checks))
+        results = await asyncio.gather(*map(run_probe, checks))
         took_s = time.monotonic() - started
     endless = Result(Failure.TIMEOUT, "the response does not end")
     assert results == [Result(detail="status 200"), endless, endless]
@@ -403,7 +387,6 @@ def test_regex_includes_headers_that_arrive_with_the_body(more: dict[str, object
 
 # -- endless responses ----------------------------------------------------------------------------------------------------
 
-DIGESTED = Url(path="/", digest=HELLO)
 BIG = b"x" * (1 << 20)
 DIGEST_OF_65_MIB = "aaa42555fca93539c240c3600b8c9d09"
 
@@ -419,23 +402,18 @@ DIGEST_OF_65_MIB = "aaa42555fca93539c240c3600b8c9d09"
 )
 def test_endless_headers_fail_as_too_large(front: bytes, again: bytes) -> None:
     with server(forever(front, again)) as target:
-        result, grown = probe_with_memory(http(target, timeout_s=5.0))
-    assert result == Result(Failure.TOO_LARGE, "more than 65536 bytes of headers")
-    assert grown < 16 << 20
+        assert probe_in_16_mb(http(target, timeout_s=5.0)) == Result(Failure.TOO_LARGE, "more than 65536 bytes of headers")
 
 
 def test_endless_non_http_data_fails_early() -> None:
     with server(forever(b"", b"nonsense" * 1000)) as target:
-        result, grown = probe_with_memory(http(target, timeout_s=5.0))
+        result = probe_in_16_mb(http(target, timeout_s=5.0))
     assert result == Result(Failure.NOT_HTTP, f"the response begins with {'nonsense' * 5!r}")
-    assert grown < 16 << 20
 
 
 def test_a_body_of_a_gigabyte_is_not_read_without_a_digest() -> None:
     with server(forever(b"HTTP/1.1 200 OK\r\nContent-Length: 1073741824\r\n\r\n", BIG)) as target:
-        result, grown = probe_with_memory(http(target, timeout_s=5.0))
-    assert result.passed
-    assert grown < 16 << 20
+        assert probe_in_16_mb(http(target, timeout_s=5.0)).passed
 
 
 @pytest.mark.parametrize(
@@ -455,38 +433,30 @@ def test_large_body_is_hashed_in_bounded_memory(front: bytes, again: bytes, end:
             sock.sendall(part)
 
     with server(respond) as target:
-        result, grown = probe_with_memory(http(target, Url(path="/", digest=DIGEST_OF_65_MIB), timeout_s=60.0))
-    assert result == Result(detail="status 200")
-    assert grown < 16 << 20
+        assert probe_in_16_mb(http(target, Url(path="/", digest=DIGEST_OF_65_MIB), timeout_s=60.0)) == Result(detail="status 200")
 
 
-def test_body_in_one_byte_chunks_does_not_starve_other_probes() -> None:
+async def test_body_in_one_byte_chunks_does_not_starve_other_probes() -> None:
     """The engine reads at most ``READ_SIZE`` bytes from one server before it serves the others."""
     chunks = 10_000
     body = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * chunks + b"0\r\n\r\n"
     page = Url(path="/", digest=hashlib.md5(b"x" * chunks).hexdigest())
 
-    async def work() -> list[str]:
-        order: list[str] = []
-        engine: Engine[str] = Engine(lambda results: order.extend(key for key, _ in results))
-        with server(responding(body)) as endless, server(responding(OK)) as quick:
-            engine.start("endless", http(endless, page))
-            engine.start("quick", http(quick, Url(path="/", digest=HELLO)))
-            await async_wait_until(lambda: len(order) >= 2, 10.0)
-        engine.close()
-        return order
-
     assert len(body) > READ_SIZE * 10
-    assert asyncio.run(work()) == ["quick", "endless"]
+    order: list[str] = []
+    engine: Engine[str] = Engine(lambda results: order.extend(key for key, _ in results))
+    with server(responding(body)) as endless, server(responding(OK)) as quick, closing(engine):
+        engine.start("endless", http(endless, page))
+        engine.start("quick", http(quick, DIGESTED))
+        await async_wait_until(lambda: len(order) >= 2, 10.0)
+    assert order == ["quick", "endless"]
 
 
 @pytest.mark.parametrize("page", [Url(path="/"), DIGESTED])
 def test_endless_interim_responses_use_little_memory(page: Url) -> None:
     interim = b"HTTP/1.1 103 Early Hints\r\n" + b"Link: %s\r\n" % (b"x" * 30_000) + b"\r\n"
     with server(forever(b"", interim)) as target:
-        result, grown = probe_with_memory(http(target, page, timeout_s=1.0))
-    assert result.failure is Failure.TOO_LARGE
-    assert grown < 16 << 20
+        assert probe_in_16_mb(http(target, page, timeout_s=1.0)).failure is Failure.TOO_LARGE
 
 
 # -- TLS ------------------------------------------------------------------------------------------------------------------
@@ -546,9 +516,7 @@ def test_disconnect_during_handshake_fails() -> None:
 
 def test_endless_headers_over_tls_fail_as_too_large(tls: ssl.SSLContext) -> None:
     with server(with_tls(tls, forever(b"HTTP/1.1 200 OK\r\n", b"X-Header: value\r\n" * 1000))) as target:
-        result, grown = probe_with_memory(http(target, tls=True, timeout_s=5.0))
-    assert result.failure is Failure.TOO_LARGE
-    assert grown < 16 << 20
+        assert probe_in_16_mb(http(target, tls=True, timeout_s=5.0)).failure is Failure.TOO_LARGE
 
 
 def test_probes_of_every_outcome_leave_no_descriptor_open(tls: ssl.SSLContext) -> None:
@@ -566,11 +534,8 @@ def test_probes_of_every_outcome_leave_no_descriptor_open(tls: ssl.SSLContext) -
         checks.append(http(good, tls=True, timeout_s=0.05))
         asyncio.run(run_probe(checks[3]))  # open the files that the TLS library keeps open
         asyncio.run(round_(checks))
-        deadline = time.monotonic() + 5
-        targets = {str(t.port) for t in (good, odd, slow, secure)}
-        while (left := connections_to(targets)) and time.monotonic() < deadline:
-            time.sleep(0.02)
-    assert left == []
+        ports = {str(target.port) for target in (good, odd, slow, secure)}
+        wait_until(lambda: not connections_to(ports), 5, "the sockets of the probes to close")
 
 
 def connections_to(ports: set[str]) -> list[str]:

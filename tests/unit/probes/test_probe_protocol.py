@@ -1,8 +1,12 @@
-"""A quoted reply is short and printable, and has no part of a secret."""
+"""Every kind of network check has an exchange. A quoted reply is short and printable, and has no part of a secret."""
+
+from typing import get_args
 
 import pytest
 
-from relevo.probes.probe_protocol import WITHHELD, quote_reply
+from relevo.model.checks import ProbeCheck
+from relevo.probes import probe_protocol
+from relevo.probes.probe_protocol import WITHHELD, load_probes, quote_reply
 
 
 @pytest.mark.parametrize(
@@ -30,3 +34,8 @@ def test_reply_does_not_reveal_that_a_password_begins_with_the_name_of_the_datab
 def test_binary_request_withholds_only_a_reply_that_repeats_it():
     bind = bytes.fromhex("300c020101600702010304008000")
     assert (quote_reply(b"0 disallowed", [bind]), quote_reply(bind[:8], [bind])) == ("0 disallowed", WITHHELD)
+
+
+def test_every_network_check_has_an_exchange():
+    load_probes(get_args(ProbeCheck))
+    assert set(probe_protocol._EXCHANGES) == set(get_args(ProbeCheck))

@@ -12,7 +12,7 @@ import pytest
 
 from relevo.model import Endpoint
 from relevo.probes import Engine, ban_avoidance, probe_protocol
-from relevo.probes.probe_protocol import WITHHELD, quote_reply
+from relevo.probes.probe_protocol import WITHHELD
 from tests.conftest import shell
 from tests.support.waiting import wait_until
 from tests.unit.probes.from_text import outcome, results
@@ -124,11 +124,6 @@ def test_udp_check_fails_for_a_host_that_is_off(lone_host: None, local: str, rem
         shell(f"ip ntable change name {table} dev eth0 retrans 50")
     wait_until(lambda: f"{local.partition('/')[0]} " in shell("ip route show table all type local"), 30, "the local route exists")
     assert outcome("UDP_CHECK", Endpoint(remote, 514)) == "unreachable: No route to host"
-
-
-def test_partly_echoed_secret_is_masked() -> None:
-    assert quote_reply(f"unknown '{SECRET[:8]}'".encode(), [SECRET.encode()]) == WITHHELD
-    assert quote_reply(b"." * 158 + SECRET.encode(), [SECRET.encode()]) == WITHHELD
 
 
 @pytest.mark.parametrize(("keyword", "start"), [*((each, b"") for each in CHECKS), ("PGSQL_CHECK", b"R"), ("MYSQL_CHECK", b"Z")])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 import threading
@@ -19,20 +18,12 @@ from scapy.layers.dns import DNS
 from relevo.fsm.check import Failure, Result, Weight
 from relevo.model import Endpoint, Url
 from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, PingCheck, SmtpCheck, UdpCheck
-from relevo.probes import run_probe
 from relevo.probes.probe_protocol import Exchange, create_exchange
-from tests.unit.probes.misbehaving_servers import ADDRESS, TIMING, http, responding, server
+from tests.unit.probes.misbehaving_servers import ADDRESS, TIMING, http, probe, responding, server
 from tests.unit.reasons import because
 
 LIMIT_S = 0.5
 HELLO = b"HTTP/1.0 200 OK\r\n\r\nHello, world. There are 3 of you.\n"
-
-
-def probe(check: NetworkCheck) -> Result:
-    started = time.monotonic()
-    result = asyncio.run(run_probe(check))
-    assert time.monotonic() - started < check.connect_timeout_s + 1.0
-    return result
 
 
 # -- SMTP -----------------------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ import socket
 import ssl
 import sys
 import time
+from contextlib import closing
 
 import pytest
 
@@ -58,43 +59,32 @@ def test_unresponsive_server_times_out() -> None:
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_process_stall_does_not_fail_servers(answers: bool) -> None:
+async def test_process_stall_does_not_fail_servers(answers: bool) -> None:
     """With more probes than one poll handles. An unresponsive server still fails, after one more timeout."""
     number = engine.MAX_EVENTS + 1
 
-    async def work(target: Endpoint) -> list[Result]:
-        done: list[tuple[int, Result]] = []
-        running: Engine[int] = Engine(done.extend)
+    done: list[tuple[int, Result]] = []
+    with socket.create_server((ADDRESS, 0), backlog=2 * number) as listener, closing(Engine(done.extend)) as running:
+        target = Endpoint(*listener.getsockname())
         for key in range(number):
             running.start(key, tcp(target, 0.2) if answers else http(target, timeout_s=0.2))
         time.sleep(0.2 + 2 * engine.STALLED_S)
         await async_wait_until(lambda: len(done) >= number, 10.0)
-        running.close()
-        return [result for _, result in done]
-
-    with socket.create_server((ADDRESS, 0), backlog=2 * number) as listener:
-        results = asyncio.run(work(Endpoint(*listener.getsockname())))
-    assert {result.failure for result in results} == {None if answers else Failure.TIMEOUT}
+    assert {result.failure for _, result in done} == {None if answers else Failure.TIMEOUT}
 
 
-def test_checks_continue_after_callback_raises() -> None:
-    async def work(target: Endpoint) -> list[Result]:
-        results: asyncio.Queue[Result] = asyncio.Queue()
+async def test_checks_continue_after_callback_raises() -> None:
+    results: asyncio.Queue[Result] = asyncio.Queue()
 
-        def receive(batch: list[tuple[int, Result]]) -> None:
-            results.put_nowait(batch[0][1])
-            raise RuntimeError
+    def receive(batch: list[tuple[int, Result]]) -> None:
+        results.put_nowait(batch[0][1])
+        raise RuntimeError
 
-        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
-        running, seen = Engine(receive), []
+    asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+    with socket.create_server((ADDRESS, 0)) as listener, closing(Engine(receive)) as running:
         for key in range(2):
-            running.start(key, tcp(target, 2.0))
-            seen.append(await results.get())
-        running.close()
-        return seen
-
-    with socket.create_server((ADDRESS, 0)) as listener:
-        assert asyncio.run(work(Endpoint(*listener.getsockname()))) == [Result()] * 2
+            running.start(key, tcp(Endpoint(*listener.getsockname()), 2.0))
+            assert await results.get() == Result()
 
 
 def test_bindto_sets_source_address() -> None:
@@ -251,8 +241,7 @@ async def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pyt
 
     done: list[tuple[str, Result]] = []
     running: Engine[str] = Engine(done.extend)
-    with server(lambda sock: sock.recv(1)) as target, socket.socket() as listener:
-        listener.bind((ADDRESS, 0))  # bound and not listening
+    with server(lambda sock: sock.recv(1)) as target:
         for key in ("first", "second", "third", "fourth"):
             running.start(key, tcp(target))
         running.cancel("first")

@@ -93,30 +93,26 @@ def test_client_certificate_is_sent_when_required(files: tuple[str, str]) -> Non
     assert probe_tls(strict_server, contexts()).failure in (Failure.TLS, Failure.CONNECTION_RESET)
 
 
-def test_server_may_renegotiate_before_responding(files: tuple[str, str]) -> None:
+async def test_server_may_renegotiate_before_responding(files: tuple[str, str]) -> None:
     """Apache does this with TLS 1.2 if only one page requires a client certificate (SSLVerifyClient in a Location)."""
     with socket.create_server((ADDRESS, 0)) as spare:
         target = Endpoint(*spare.getsockname())
     command = [program("openssl"), "s_server", "-accept", str(target), "-cert", files[0], "-key", files[1], "-tls1_2", "-msg"]
-
-    async def work() -> Result:
-        apache = await asyncio.create_subprocess_exec(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert apache.stdin is not None
-        assert apache.stdout is not None
-        try:
-            async with asyncio.timeout(20):
-                await apache.stdout.readuntil(b"ACCEPT")
-                probing = asyncio.create_task(run_probe(http(target, tls=True, timeout_s=5.0)))
-                await apache.stdout.readuntil(b"\r\n\r\n")
-                apache.stdin.write(b"R\n")  # requests a renegotiation with a client certificate
-                await apache.stdout.readuntil(b"ClientHello")
-                apache.stdin.write(b"HTTP/1.0 204 No Content\r\n\r\n")
-                return await probing
-        finally:
-            apache.kill()
-            await apache.wait()
-
-    assert asyncio.run(work()).passed
+    apache = await asyncio.create_subprocess_exec(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert apache.stdin is not None
+    assert apache.stdout is not None
+    try:
+        async with asyncio.timeout(20):
+            await apache.stdout.readuntil(b"ACCEPT")
+            probing = asyncio.create_task(run_probe(http(target, tls=True, timeout_s=5.0)))
+            await apache.stdout.readuntil(b"\r\n\r\n")
+            apache.stdin.write(b"R\n")  # requests a renegotiation with a client certificate
+            await apache.stdout.readuntil(b"ClientHello")
+            apache.stdin.write(b"HTTP/1.0 204 No Content\r\n\r\n")
+            assert (await probing).passed
+    finally:
+        apache.kill()
+        await apache.wait()
 
 
 def test_the_key_may_have_a_password_and_be_in_the_same_file(files: tuple[str, str], tmp_path: Path) -> None:
