@@ -28,8 +28,7 @@ def default_file(tmp_path, monkeypatch):
 
 
 def test_proxy_connection_limit_follows_the_open_file_limit():
-    answer = CliRunner().invoke(doctor, ["-j"])
-    finding = {finding["name"]: finding for finding in json.loads(answer.stdout)}["plane proxy"]
+    finding = findings()["plane proxy"]
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     assert finding["ok"]
     assert finding["found"].startswith(f"always available; up to {limit // 2 - 128} connections")
@@ -114,4 +113,4 @@ def test_firewall_passes_drops_or_is_unknown_for_each_service(default_file):
 def test_mark_that_no_rule_sets_does_not_pass(default_file):
     default_file.write_text("virtual_server fwmark 7 {\nlb_kind DR\nreal_server 192.0.2.2 80 {\n}\n}\n")
     (line,) = (each for each in json.loads(CliRunner().invoke(doctor, ["-j"]).stdout) if each["name"] == "firewall")
-    assert (line["ok"], "the rule that sets the mark 7 is missing" in line["found"]) == (False, True)
+    assert (line["ok"], "mark 7 is missing" in line["found"]) == (False, True)

@@ -37,8 +37,6 @@ def test_planned_failover_warns_about_drained_servers(monkeypatch, override, war
     state = node(service(server(1), server(2, override=override)), service(server(2, override=override), port=443))
     monkeypatch.setattr(failover, "request_daemon", lambda _, request: state if isinstance(request, schema.Status) else RESULT)
     done = CliRunner().invoke(failover.failover, ["VI_1"])
-    assert (done.exit_code, done.stdout, done.stderr.partition("; check")[0]) == (
-        0,
-        "planned failover of VI_1 completed\n  VI_1 moved to lb2 (10.0.0.2)\n  VI_2 moved to 10.0.1.2\n",
-        warning,
-    )
+    assert done.exit_code == 0
+    assert done.stdout == "planned failover of VI_1 completed\n  VI_1 moved to lb2 (10.0.0.2)\n  VI_2 moved to 10.0.1.2\n"
+    assert done.stderr.partition("; check")[0] == warning

@@ -62,11 +62,9 @@ def test_drill_fails_if_any_step_fails(
     for options in ((), ("--details",)):
         as_text = relevo(*words, *options)
         assert (as_text.status, f"{sum(passed)} of 2 steps passed" in as_text.out) == (status, True)
-        assert ("a detail" in as_text.out, "startup_script" in as_text.err, "Speed-up" in as_text.err) == (
-            bool(options),
-            False,
-            False,
-        )
+        assert ("a detail" in as_text.out) == bool(options)
+        assert "startup_script" not in as_text.err
+        assert "Speed-up" not in as_text.err
 
 
 def test_lab_runs_until_a_signal_removes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

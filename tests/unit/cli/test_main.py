@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import sys
 from collections.abc import Callable
 
@@ -10,7 +11,7 @@ import msgspec
 import pytest
 
 from relevo import __version__
-from relevo.cli import commands
+from relevo.cli import commands, main
 from relevo.cli.output import echo, json_of
 from relevo.errors import HostError
 from tests.unit.in_process_daemon import relevo
@@ -81,3 +82,12 @@ def test_non_utf8_argument_is_encoded_the_same_in_requests_and_replies(monkeypat
     word = b"a\xf1o".decode(errors="surrogateescape")
     requested = run_main(monkeypatch, lambda given: echo(msgspec.json.encode({given: [given, 1]})), word).out
     assert requested.encode() == json_of({word: (word, 1)}) + b"\n"
+
+
+@pytest.mark.parametrize("closed", ["stdout", "stderr"])
+def test_closed_output_does_not_change_the_exit_status(closed: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    ended: list[int] = []
+    monkeypatch.setattr(os, "_exit", ended.append)
+    monkeypatch.setattr(sys, closed, None)
+    main._exit_fast(3)
+    assert ended == [3]

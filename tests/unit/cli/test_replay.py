@@ -18,12 +18,16 @@ from relevo import __version__
 from relevo.api import schema
 from relevo.cli import record as module
 from relevo.model import Configuration, VirtualAddress, VrrpInstance
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.recorder.recording_file import MAX_SIZE, encode_recording
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 
 INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="10.0.0.100"),))
+
+
+ELECTED = Reason(ReasonKind.NO_ADVERT, ("3.61 s",))
 
 
 def recording(instance: VrrpInstance = INSTANCE, until: float = 10.0) -> bytes:
@@ -42,15 +46,23 @@ def run(*words: str, before: str = "pass") -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", program, *words], capture_output=True, text=True, timeout=50, check=False)
 
 
-def test_decisions_are_shown_with_their_reasons_and_compared(tmp_path: Path) -> None:
-    file = tmp_path / "lb1.recording"
-    file.write_bytes(recording())
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    (path := tmp_path / "saved.recording").write_bytes(recording())
+    return path
+
+
+def with_end(lines: list[bytes]) -> bytes:
+    """Complete the lines of an edited recording with a valid checksum."""
+    end = {"note": "end", "notes": len(lines), "sha256": hashlib.sha256(b"".join(lines)).hexdigest()}
+    return b"".join(lines) + json.dumps(end).encode() + b"\n"
+
+
+def test_decisions_are_shown_with_their_reasons_and_compared(file: Path) -> None:
     done = run("replay", str(file))
     assert (done.returncode, done.stderr) == (0, "2 events; 2 decisions replayed, all match the recording\n")
-    assert [line.split("  ", 1)[1] for line in done.stdout.splitlines()] == [
-        "instance  V  BACKUP  started",
-        "instance  V  MASTER  elected after 3.61 s without an advert from another master",
-    ]
+    events = [line.split("  ", 1)[1] for line in done.stdout.splitlines()]
+    assert events == ["instance  V  BACKUP  started", f"instance  V  MASTER  {ELECTED}"]
     answer = json.loads(run("replay", "-j", str(file)).stdout)
     assert [event["state"] for event in answer["events"]] == ["BACKUP", "MASTER"]
     assert (answer["compared"], "recorded" in answer) == (2, False)
@@ -66,26 +78,22 @@ def test_decisions_are_shown_with_their_reasons_and_compared(tmp_path: Path) -> 
     ],
 )
 def test_recording_of_another_release_is_replayed_and_only_its_wording_may_differ(
-    release: str, old: bytes, new: bytes, status: int, tmp_path: Path
+    release: str, old: bytes, new: bytes, status: int, file: Path
 ) -> None:
     lines = recording().replace(__version__.encode(), release.encode()).replace(old, new).splitlines(keepends=True)[:-1]
-    end = {"note": "end", "notes": len(lines), "sha256": hashlib.sha256(b"".join(lines)).hexdigest()}
-    file = tmp_path / "lb1.recording"
-    file.write_bytes(b"".join(lines) + json.dumps(end).encode() + b"\n")
+    file.write_bytes(with_end(lines))
     done = run("replay", str(file))
     assert done.returncode == status, done.stderr
     assert ("Relevo 0.1.9 wrote this recording" in done.stderr) == (status == 1 and release == "0.1.9")
 
 
-def test_first_differing_decision_is_shown_and_exits_1(tmp_path: Path) -> None:
-    file = tmp_path / "lb1.recording"
-    file.write_bytes(recording())
+def test_first_differing_decision_is_shown_and_exits_1(file: Path) -> None:
     slower = "from relevo.fsm.vrrp.machine import VrrpMachine as M; M.master_down_s = lambda self: 9.0"
     done = run("replay", str(file), before=slower)
     assert done.returncode == 1
     first, recorded, replayed = done.stderr.splitlines()
     assert first == "relevo: first decision that differs from the recording:"
-    assert recorded.endswith("instance  V  MASTER  elected after 3.61 s without an advert from another master")
+    assert recorded.endswith(f"instance  V  MASTER  {ELECTED}")
     assert replayed == "  replayed: nothing"
 
 
@@ -107,21 +115,17 @@ def test_each_unreplayable_file_gets_an_error_message(tmp_path: Path) -> None:
         assert (done.returncode, done.stderr) == (4, f"relevo: {file}: {reason}\n")
 
 
-def test_control_characters_in_a_recording_are_escaped(tmp_path: Path) -> None:
-    file = tmp_path / "lb1.recording"
+def test_control_characters_in_a_recording_are_escaped(file: Path) -> None:
     file.write_bytes(recording(replace(INSTANCE, name="V\x1b[2J")))
     done = run("replay", str(file))
     assert "\x1b" not in done.stdout
     assert r"V\x1b[2J" in done.stdout
 
 
-def test_endless_replay_hits_the_time_limit(tmp_path: Path) -> None:
+def test_endless_replay_hits_the_time_limit(file: Path) -> None:
     """At this time value, adding a second does not change the float, so a restarted timer expires immediately."""
     *lines, _ = recording().splitlines(keepends=True)
-    content = b"".join([*lines, b'{"note":"called","at":1e300}\n'])
-    end = {"note": "end", "notes": len(lines) + 1, "sha256": hashlib.sha256(content).hexdigest()}
-    file = tmp_path / "lb1.recording"
-    file.write_bytes(content + json.dumps(end).encode())
+    file.write_bytes(with_end([*lines, b'{"note":"called","at":1e300}\n']))
     done = run("replay", str(file), before="replay.MAX_S = 1")
     assert (done.returncode, done.stderr) == (4, f"relevo: {file}: the replay exceeded the time limit of 1 s\n")
 
@@ -156,15 +160,11 @@ def test_force_overwrites_neither_a_symlink_nor_a_fifo(tmp_path: Path) -> None:
     assert (link.is_symlink(), pipe.is_fifo()) == (True, True)
 
 
-def test_lower_memory_limit_is_kept(tmp_path: Path) -> None:
-    file = tmp_path / "lb1.recording"
-    file.write_bytes(recording())
+def test_lower_memory_limit_is_kept(file: Path) -> None:
     done = run("replay", str(file), before="import resource; resource.setrlimit(resource.RLIMIT_AS, (1 << 30, 1 << 30))")
     assert done.returncode == 0, done.stderr
 
 
-def test_time_limit_is_cancelled_before_the_output(tmp_path: Path) -> None:
-    file = tmp_path / "lb1.recording"
-    file.write_bytes(recording())
+def test_time_limit_is_cancelled_before_the_output(file: Path) -> None:
     done = run("replay", str(file), before="import signal; replay._show = lambda *_: print(signal.alarm(0))")
     assert done.stdout == "0\n"

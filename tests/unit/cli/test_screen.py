@@ -11,6 +11,7 @@ from relevo.api import schema
 from relevo.cli.top.cells import Style
 from relevo.cli.top.screen import HELP, Screen
 from relevo.model import ServerMode
+from relevo.web.action_forms import PROMPTS
 from tests.unit.observe.snapshots import DOWN, node, server, service
 from tests.unit.web.fake_client import EVIL, NOW, snapshot
 
@@ -147,7 +148,7 @@ def test_cursor_stays_visible_among_two_line_rows():
 def test_drain_prompts_with_the_remaining_capacity():
     screen = press(with_servers(server(1, active=7), server(2)), "d")
     shown = "\n".join(text(screen, 79, 24))
-    prompt = "Drain 10.0.0.1:80 of TCP 192.0.2.80:80, so that it receives no new connections?"
+    prompt = PROMPTS["drain"].format(server="10.0.0.1:80 of TCP 192.0.2.80:80")
     assert f"{prompt}\nActive connections: 7.\nRemaining servers: 1" in shown
     assert screen.pending_overrides == []
     assert press(screen, "y").pending_overrides == [schema.Server(service().name, "10.0.0.1:80", ServerMode.DRAIN)]

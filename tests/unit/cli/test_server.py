@@ -129,10 +129,8 @@ SILENT = WorkerSnapshot(role="balancer", pid=7, restarts=0, since_at=0.0, answer
 @pytest.mark.parametrize("shown", [in_a_pair(workers=(SILENT,)), in_a_pair(balancer={"plane_error": "No buffer space"})])
 def test_unknown_connection_count_is_not_treated_as_zero(shown, monkeypatch):
     _, done = run(monkeypatch, shown, SERVICE, SERVER, "drain", "--wait", "--timeout", "0")
-    assert (done.exit_code, done.stdout.splitlines()[-1].partition(":")[0]) == (
-        1,
-        "the number of remaining connections is unknown",
-    )
+    assert done.exit_code == 1
+    assert done.stdout.splitlines()[-1].partition(":")[0] == "the number of remaining connections is unknown"
 
 
 def test_wait_for_a_server_in_service_warns_that_it_has_no_effect(monkeypatch):

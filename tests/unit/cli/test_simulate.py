@@ -68,13 +68,10 @@ def test_inconsistent_files_fail_without_any_fault(simulate):
     )
 
 
-def test_instance_without_interface_is_simulated(simulate):
-    ran = simulate([FIRST, SECOND.replace("interface eth0", "")], "--timeout", 1)
+@pytest.mark.parametrize("second", [SECOND, SECOND.replace("interface eth0", "")], ids=["with an interface", "without"])
+def test_timeout_stops_the_run_and_is_reported(simulate, second):
+    ran = simulate([FIRST, second], "--timeout", 1)
     assert re.search(r"Stopped after \d+ of 1000 scenarios", ran.out), ran.err
-
-
-def test_timeout_stops_the_run_and_is_reported(simulate):
-    assert re.search(r"Stopped after \d+ of 1000 scenarios", simulate([FIRST, SECOND], "--timeout", 1).out)
 
 
 @pytest.mark.parametrize(

@@ -107,10 +107,8 @@ def test_trace_predicts_the_server_and_watch_shows_connections_open_and_close(
     monkeypatch.setattr("relevo.cli.trace.POLL_S", 0.01)
     virtual = f"{VIRTUAL}:{served_port}"
     predicted = json.loads(running.relevo("trace", "-j", "127.0.0.1", virtual).out)["trace"]["server"]["address"]
-    assert (
-        predicted in running.relevo("trace", "127.0.0.1", virtual).out,
-        running.relevo("trace", "--udp", "127.0.0.1", virtual).status,
-    ) == (True, 1)
+    assert predicted in running.relevo("trace", "127.0.0.1", virtual).out
+    assert running.relevo("trace", "--udp", "127.0.0.1", virtual).status == 1
     with real_server(SECOND, served_port), connection(VIRTUAL, served_port) as (client, server):
         assert server == predicted
         with following("trace", "--watch", "127.0.0.1", virtual, "--run-dir", running.run_dir) as lines:

@@ -27,11 +27,9 @@ def test_loopback_backend_remaps_only_addresses_and_ports() -> None:
     assert [s.endpoint.port for s in after.virtual_servers] == [8080, 8025]
     assert after.vrrp_instances[0].transport.udp_port == 3112
     for old, new in zip(before.virtual_servers, after.virtual_servers, strict=True):
-        assert (old.scheduler, old.persistence_timeout_s, old.delay_loop_s) == (
-            new.scheduler,
-            new.persistence_timeout_s,
-            new.delay_loop_s,
-        )
+        assert old.scheduler == new.scheduler
+        assert old.persistence_timeout_s == new.persistence_timeout_s
+        assert old.delay_loop_s == new.delay_loop_s
         assert [r.weight for r in old.real_servers] == [r.weight for r in new.real_servers]
         assert all(check.connect.port == server.endpoint.port for server in new.real_servers for check in server.checks)
 

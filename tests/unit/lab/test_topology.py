@@ -98,10 +98,8 @@ def test_namespace_hosts_share_lan_until_link_is_disconnected(monkeypatch: pytes
             with backend.inside(nat):
                 assert "via 10.6.0.100" in shell(f"ip route get {backend.client_address(0)}")
             with backend.inside(direct):
-                assert ("10.6.0.100/32" in shell("ip addr show lo"), shell("sysctl -n net.ipv4.conf.all.arp_ignore")) == (
-                    True,
-                    "1\n",
-                )
+                assert "10.6.0.100/32" in shell("ip addr show lo")
+                assert shell("sysctl -n net.ipv4.conf.all.arp_ignore") == "1\n"
                 server = socket.create_server((direct.address, 80))
             with server, backend.inside(topology.client):
                 socket.create_connection((direct.address, 80), 5, (backend.client_address(300), 0)).close()

@@ -58,10 +58,8 @@ def test_stale_agent_result_keeps_structured_reason():
         runner.running = True
         story.host.balancer.receive(ProbeFinished(key, Result(detail=detail)), 13.0)
         ((real,),) = (virtual.servers for virtual in service_snapshots(story))
-        assert (real.checks[0].last_result, real.checks[0].why) == (
-            str(detail),
-            detail if isinstance(detail, Reason) else UNSET,
-        )
+        assert real.checks[0].last_result == str(detail)
+        assert real.checks[0].why == (detail if isinstance(detail, Reason) else UNSET)
 
 
 def test_check_that_cannot_run_keeps_server_up_and_raises_problem():

@@ -19,11 +19,9 @@ WEIGHT = {"do": ["server"], "service": ["a"], "server": ["b"], "mode": ["weight"
 
 def test_first_poll_returns_every_part() -> None:
     response = FakeClient(FakeDaemon())("/changes?of=/")
-    assert (response.status, response.headers["cache-control"], bool(json.loads(response.body)["parts"])) == (
-        200,
-        "no-store",
-        True,
-    )
+    assert response.status == 200
+    assert response.headers["cache-control"] == "no-store"
+    assert bool(json.loads(response.body)["parts"]) is True
 
 
 @pytest.mark.parametrize("path", ["/changes?of=/nonesuch", "/changes?of=/service%3Fname%3Dnonesuch", "/static/nonesuch.css"])

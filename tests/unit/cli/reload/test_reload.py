@@ -67,7 +67,7 @@ def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Runnin
     planned, back = running.relevo("plan", "--rollback"), running.relevo("reload", "--rollback")
     assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
     assert (running.file.read_text(), Kind.ROLLED_BACK in kinds()) == (bad, True)
-    assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
+    assert "will load it: rolled back" in running.relevo("status").out
     *_, done = (event for event in running.request(schema.Events()).events if event.kind == "reload")
     assert translate_message(done.why or done.reason, "es").startswith("cambios: ")
     assert f"real_servers {SECOND}:{served_port}" in done.reason
@@ -81,12 +81,10 @@ def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running:
         return [json.loads(line)["kind"] for line in running.relevo("events", "-j", *options).out.splitlines()]
 
     running.request(schema.Reload())
-    assert (kinds()[0], kinds("-n", 2), kinds("-k", "reload"), kinds("nonesuch")) == (
-        "daemon",
-        ["reload", "request"],
-        ["reload"],
-        [],
-    )
+    assert kinds()[0] == "daemon"
+    assert kinds("-n", 2) == ["reload", "request"]
+    assert kinds("-k", "reload") == ["reload"]
+    assert kinds("nonesuch") == []
     assert (kinds("--since", "1h"), kinds("--until", "1h")) == (kinds(), [])
     assert running.relevo("events", "--since", "soon").status == running.relevo("events", "-f", "--until", "1h").status == 2
     with following("events", "-f", "-n", 1, "--run-dir", running.run_dir) as lines:

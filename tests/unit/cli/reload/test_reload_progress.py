@@ -32,10 +32,8 @@ def test_invalid_combination_is_a_usage_error(options):
         (KeyboardInterrupt(), 7),
     ],
 )
-def test_exit_status_follows_the_result(monkeypatch, tmp_path, last, status):
-    monkeypatch.setattr(reload_progress, "POLL_S", 0)
-    monkeypatch.setattr(reload_progress, "send_request", Mock(side_effect=[schema.Verification(1, ["first"]), last]))
-    done = CliRunner().invoke(reload, ["--verify", "--run-dir", str(tmp_path)])
+def test_exit_status_follows_the_result(run, last, status):
+    done, _ = run(["--verify"], Verification(1, ["first"]), last)
     assert (done.exit_code, done.output.count("first")) == (status, 1)
 
 
