@@ -2,75 +2,28 @@
 
 import asyncio
 import contextlib
-import json
 import time
-from base64 import b64encode
 from types import SimpleNamespace
 
 import dns.resolver
 import pytest
 
-from relevo.discovery import consul, etcd, http, json_stream, kubernetes, resolve_hosts
+from relevo.discovery import consul, etcd, http, kubernetes, resolve_hosts
 from relevo.discovery.base import sanitise_result
 from relevo.discovery.dns import KEEP_TRANSPORT_S, ROTATION_WINDOW, DnsClient, RotationMerger
 from relevo.model import Protocol
 from relevo.model.discovery import FoundServer, PartialAnswer, Source, SourceKind
+from tests.unit.discovery.fake_sources import FakeHttpServer, collect, key, record_delays, watching
 
 ONE, TWO, THREE = (FoundServer(f"10.0.0.{n}", 80) for n in (1, 2, 3))
 
 
-class FakeHttpServer:
-    """A fake HTTP server that records requests. A response is a status, headers and body documents; ``...`` blocks forever."""
-
-    def __init__(self, monkeypatch, *answers):
-        self.remaining, self.requests = list(answers), []
-        for module in (consul, etcd, http, kubernetes, json_stream):
-            monkeypatch.setattr(module, "request", self.request)
-
-    @contextlib.asynccontextmanager
-    async def request(self, url, headers, body=b"", **_):
-        self.requests.append((url.partition("192.0.2.1/")[2], headers, json.loads(body or "null")))
-        if not self.remaining:
-            await asyncio.Event().wait()
-        status, found, *documents = self.remaining.pop(0)
-
-        async def chunks():
-            for each in documents:
-                if each is ...:
-                    await asyncio.Event().wait()
-                yield json.dumps(each).encode() + b"\n"
-            if not self.remaining:
-                await asyncio.Event().wait()
-
-        async def read():
-            return json.dumps(documents[0]).encode()
-
-        yield SimpleNamespace(status=status, headers=found, body=chunks(), read=read)
-
-
 @pytest.fixture
-def collect(monkeypatch):
-    """Return a function that collects ``count`` results from a source, with all delays removed."""
-
-    async def sleep(_, real=asyncio.sleep):
-        await real(0)
-
-    def run(module, count, token="", **source):
-        async def scenario():
-            found = []
-            monkeypatch.setattr(asyncio, "sleep", sleep)
-            monkeypatch.setattr("relevo.discovery.polling.AUTH_BACKOFF_S", (0.0,))
-            requests = Source(at="http://192.0.2.1", **source)
-            async with asyncio.timeout(5), contextlib.aclosing(module.watch(requests, lambda: token)) as answers:
-                async for answer in answers:
-                    found.append(answer)
-                    if len(found) == count:
-                        break
-            return found
-
-        return asyncio.run(scenario())
-
-    return run
+def serve(monkeypatch):
+    """Return a function that starts a ``FakeHttpServer``, with all delays removed."""
+    record_delays(monkeypatch)
+    monkeypatch.setattr("relevo.discovery.polling.AUTH_BACKOFF_S", (0.0,))
+    return lambda *answers: FakeHttpServer(monkeypatch, *answers)
 
 
 # -- Consul ------------------------------------------------------------------------------------------------------------
@@ -83,12 +36,10 @@ def instance(address, **service):
 BOTH = [instance("10.0.0.1"), instance("10.0.0.2")]
 
 
-def test_servers_hidden_by_consul_acls_are_kept(monkeypatch, collect):
+def test_servers_hidden_by_consul_acls_are_kept(serve):
     filtered = {"x-consul-results-filtered-by-acls": "true"}
-    FakeHttpServer(
-        monkeypatch, (200, {}, BOTH), (200, filtered, []), (200, filtered, [instance("10.0.0.3")]), (200, {}, BOTH[:1])
-    )
-    answers = collect(consul, 4, "t", kind=SourceKind.CONSUL, name="web")
+    serve((200, {}, BOTH), (200, filtered, []), (200, filtered, [instance("10.0.0.3")]), (200, {}, BOTH[:1]))
+    answers = collect(consul, 4, "t", name="web")
     assert answers == [
         (ONE, TWO),
         PartialAnswer((ONE, TWO), consul.ACL_FILTERED),
@@ -105,20 +56,20 @@ def test_servers_hidden_by_consul_acls_are_kept(monkeypatch, collect):
         ({"x-consul-knownleader": "false"}, "t", "agent has no leader"),
     ],
 )
-def test_empty_consul_response_is_explained_by_its_headers(monkeypatch, collect, headers, token, problem):
-    FakeHttpServer(monkeypatch, (200, headers, []))
-    (answer,) = collect(consul, 1, token, kind=SourceKind.CONSUL, name="web")
+def test_empty_consul_response_is_explained_by_its_headers(serve, headers, token, problem):
+    serve((200, headers, []))
+    (answer,) = collect(consul, 1, token, name="web")
     assert problem in getattr(answer, "problem", answer)
 
 
-def test_consul_streaming_backend_without_a_leader_is_not_a_problem(monkeypatch, collect):
-    FakeHttpServer(monkeypatch, (200, {"x-consul-knownleader": "false", "x-consul-query-backend": "streaming"}, BOTH))
-    assert collect(consul, 1, kind=SourceKind.CONSUL, name="web") == [(ONE, TWO)]
+def test_consul_streaming_backend_without_a_leader_is_not_a_problem(serve):
+    serve((200, {"x-consul-knownleader": "false", "x-consul-query-backend": "streaming"}, BOTH))
+    assert collect(consul, 1, name="web") == [(ONE, TWO)]
 
 
-def test_consul_instance_without_a_port_is_skipped(monkeypatch, collect):
-    FakeHttpServer(monkeypatch, (200, {}, [*BOTH, instance("10.0.0.3", Port=None, ID="odd"), None]))
-    (answer,) = collect(consul, 1, kind=SourceKind.CONSUL, name="web")
+def test_consul_instance_without_a_port_is_skipped(serve):
+    serve((200, {}, [*BOTH, instance("10.0.0.3", Port=None, ID="odd"), None]))
+    (answer,) = collect(consul, 1, name="web")
     assert answer.servers == (ONE, TWO)
     assert answer.problem.startswith("instance odd: missing address or port; instance ?: ")
 
@@ -126,9 +77,9 @@ def test_consul_instance_without_a_port_is_skipped(monkeypatch, collect):
 # -- rejected credentials ------------------------------------------------------------------------------------------------
 
 
-def test_auth_error_includes_the_message_and_masks_the_token(monkeypatch, collect):
-    FakeHttpServer(monkeypatch, (403, {}, {"message": "ACL not found: secret-1"}))
-    assert collect(consul, 1, "secret-1", kind=SourceKind.CONSUL, name="web") == ["status 403: ACL not found: ***"]
+def test_auth_error_includes_the_message_and_masks_the_token(serve):
+    serve((403, {}, {"message": "ACL not found: secret-1"}))
+    assert collect(consul, 1, "secret-1", name="web") == ["status 403: ACL not found: ***"]
 
 
 @pytest.mark.parametrize(
@@ -136,9 +87,9 @@ def test_auth_error_includes_the_message_and_masks_the_token(monkeypatch, collec
     [(http, 401, ""), (consul, 403, ""), (kubernetes, 403, "long " * 99), (etcd, 400, "etcdserver: user name is empty")],
     ids=["http", "consul", "kubernetes", "etcd"],
 )
-def test_auth_error_without_a_token_has_a_hint(monkeypatch, collect, module, status, message):
-    FakeHttpServer(monkeypatch, (status, {}, {"message": message}))
-    (answer,) = collect(module, 1, kind=SourceKind(module.__name__.rpartition(".")[2]), name="web/shop")
+def test_auth_error_without_a_token_has_a_hint(serve, module, status, message):
+    serve((status, {}, {"message": message}))
+    (answer,) = collect(module, 1, name="web/shop")
     assert sanitise_result(answer).endswith("configure 'token file:PATH'")
 
 
@@ -155,21 +106,15 @@ async def test_rejected_request_is_retried_when_the_token_changes(monkeypatch, s
 
     server = FakeHttpServer(monkeypatch, *[(status, {}, {})] * 40)
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    source = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
-    async with asyncio.timeout(5), contextlib.aclosing(http.watch(source, lambda: token[0])) as answers:
+    async with watching(http, lambda: token[0]) as answers:
         async for _ in answers:
             if token[0] == "new":
                 break
-    assert [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.requests] == [old] * times + [
-        "new"
-    ]
+    sent = [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.requests]
+    assert sent == [old] * times + ["new"]
 
 
 # -- etcd --------------------------------------------------------------------------------------------------------------
-
-
-def key(name, value="", **more):
-    return {"key": b64encode(name.encode()).decode(), "value": b64encode(value.encode()).decode(), **more}
 
 
 def listed(*keys):
@@ -177,18 +122,17 @@ def listed(*keys):
 
 
 CREATED = {"result": {"created": True}}
-ETCD = {"kind": SourceKind.ETCD, "name": "/web/"}
 
 
-def test_invalid_etcd_key_is_reported_and_a_lock_is_ignored(monkeypatch, collect):
+def test_invalid_etcd_key_is_reported_and_a_lock_is_ignored(serve):
     lock = key("/web/lock/694d77aa9e38260f", lease=str(0x694D77AA9E38260F))
-    server = FakeHttpServer(monkeypatch, listed(key("/web/1", "10.0.0.1:80"), key("/web/note", "10.0.0.300"), lock))
+    server = serve(listed(key("/web/1", "10.0.0.1:80"), key("/web/note", "10.0.0.300"), lock))
     problem, remark = "key /web/note: line 1: invalid server '10.0.0.300'", "ignoring lock keys: /web/lock"
-    assert collect(etcd, 1, "abc.9", **ETCD) == [PartialAnswer((ONE,), problem, remark)]
+    assert collect(etcd, 1, "abc.9", name="/web/") == [PartialAnswer((ONE,), problem, remark)]
     assert server.requests[0][1] == {"Grpc-Metadata-hasleader": "true", "Authorization": "abc.9"}
 
 
-def test_empty_leased_key_is_a_problem_unless_it_is_a_lock(monkeypatch, collect):
+def test_empty_leased_key_is_a_problem_unless_it_is_a_lock(serve):
     def put(name):
         return {"result": {"events": [{"kv": key(name, lease="255")}]}}
 
@@ -196,47 +140,45 @@ def test_empty_leased_key_is_a_problem_unless_it_is_a_lock(monkeypatch, collect)
         ("/web/deploy/ff", "", True),
         ("/web/10.0.0.2:80", "key /web/10.0.0.2:80: the server list is empty", False),
     ):
-        FakeHttpServer(monkeypatch, listed(key("/web/1", "10.0.0.1:80")), (200, {}, put(name)))
-        answer = collect(etcd, 2, **ETCD)[-1]
+        serve(listed(key("/web/1", "10.0.0.1:80")), (200, {}, put(name)))
+        answer = collect(etcd, 2, name="/web/")[-1]
         assert (answer.servers, answer.problem, bool(answer.remark)) == ((ONE,), problem, remarks)
 
 
-def test_etcd_logs_in_again_when_the_token_expires(monkeypatch, collect):
+def test_etcd_logs_in_again_when_the_token_expires(serve):
     good, expired = listed(key("/web/1", "10.0.0.1:80")), (401, {}, {"message": "etcdserver: invalid auth token"})
     tokens = [(200, {}, {"token": f"t.{n}"}) for n in (1, 2)]
-    server = FakeHttpServer(monkeypatch, tokens[0], good, (200, {}, CREATED), expired, tokens[1], good)
-    assert set(collect(etcd, 3, "relevo:hunter2", **ETCD)) == {(ONE,)}
+    server = serve(tokens[0], good, (200, {}, CREATED), expired, tokens[1], good)
+    assert set(collect(etcd, 3, "relevo:hunter2", name="/web/")) == {(ONE,)}
     assert [path for path, *_ in server.requests].count("v3/auth/authenticate") == 2
     assert server.requests[0][2] == {"name": "relevo", "password": "hunter2"}
     assert server.requests[-1][1]["Authorization"] == "t.2"
 
 
-def test_etcd_permission_error_does_not_trigger_an_immediate_login(monkeypatch, collect):
-    FakeHttpServer(
-        monkeypatch, (200, {}, {"token": "t.1"}), listed(key("/web/1", "10.0.0.1:80")), (403, {}, {"message": "denied"})
-    )
-    assert collect(etcd, 2, "relevo:hunter2", **ETCD)[-1] == PartialAnswer((ONE,), "status 403: denied")
+def test_etcd_permission_error_does_not_trigger_an_immediate_login(serve):
+    serve((200, {}, {"token": "t.1"}), listed(key("/web/1", "10.0.0.1:80")), (403, {}, {"message": "denied"}))
+    assert collect(etcd, 2, "relevo:hunter2", name="/web/")[-1] == PartialAnswer((ONE,), "status 403: denied")
 
 
-def test_wrong_etcd_password_is_not_retried_in_a_loop(monkeypatch, collect):
+def test_wrong_etcd_password_is_not_retried_in_a_loop(serve):
     wrong = (400, {}, {"message": "etcdserver: authentication failed, invalid user ID or password"})
-    FakeHttpServer(monkeypatch, wrong, wrong)
-    (answer,) = collect(etcd, 1, "relevo:hunter2", **ETCD)
+    serve(wrong, wrong)
+    (answer,) = collect(etcd, 1, "relevo:hunter2", name="/web/")
     assert answer == "status 400: etcdserver: authentication failed, invalid user ID or password"
 
 
-def test_etcd_watch_restarts_before_its_token_expires(monkeypatch, collect):
+def test_etcd_watch_restarts_before_its_token_expires(serve, monkeypatch):
     monkeypatch.setattr(etcd, "WATCH_RESTART_S", 0.01)
     good = listed(key("/web/1", "10.0.0.1:80"))
-    server = FakeHttpServer(monkeypatch, *[good, (200, {}, CREATED, ...)] * 2, good)
-    collect(etcd, 5, "abc.9", **ETCD)
+    server = serve(*[good, (200, {}, CREATED, ...)] * 2, good)
+    collect(etcd, 5, "abc.9", name="/web/")
     assert [path.rpartition("/")[2] for path, *_ in server.requests] == ["range", "watch", "range", "watch", "range"]
 
 
-def test_etcd_leader_loss_is_a_problem_and_keeps_the_servers(monkeypatch, collect):
+def test_etcd_leader_loss_is_a_problem_and_keeps_the_servers(serve):
     good, lost = listed(key("/web/1", "10.0.0.1:80")), {"error": {"message": "etcdserver: no leader"}}
-    FakeHttpServer(monkeypatch, good, (200, {}, CREATED, lost), good, (200, {}, CREATED))
-    answers = collect(etcd, 5, **ETCD)
+    serve(good, (200, {}, CREATED, lost), good, (200, {}, CREATED))
+    answers = collect(etcd, 5, name="/web/")
     assert answers[2:] == [PartialAnswer((ONE,), "etcdserver: no leader")] * 2 + [(ONE,)], (
         "the problem lasts until a new watch starts"
     )
@@ -279,27 +221,27 @@ def test_endpoints_without_the_requested_port_are_reported():
     assert kubernetes_servers(HTTP3) == "some endpoints have no TCP port, only UDP 8443 http3"
 
 
-def test_forbidden_watch_stays_a_problem_although_listing_succeeds(monkeypatch, collect):
+def test_forbidden_watch_stays_a_problem_although_listing_succeeds(serve):
     slices = {"metadata": {"resourceVersion": "1"}, "items": []}
     slices["items"] = [{"metadata": {"name": "web-1"}, "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.0.0.1"]}]}]
-    FakeHttpServer(monkeypatch, *[(200, {}, slices), (403, {}, {"message": "cannot watch resource"})] * 2)
-    answers = collect(kubernetes, 4, "token", kind=SourceKind.KUBERNETES, name="default/web")
+    serve(*[(200, {}, slices), (403, {}, {"message": "cannot watch resource"})] * 2)
+    answers = collect(kubernetes, 4, "token", name="default/web")
     assert answers == [(ONE,), *[PartialAnswer((ONE,), "status 403: cannot watch resource")] * 3]
 
 
 # -- HTTP ----------------------------------------------------------------------------------------------------------------
 
 
-def test_paginated_response_is_reported_as_partial(monkeypatch, collect):
-    FakeHttpServer(monkeypatch, (200, {"link": '<https://192.0.2.1/?page=2>; rel="next"'}, ["10.0.0.1:80"]))
-    (answer,) = collect(http, 1, kind=SourceKind.HTTP)
+def test_paginated_response_is_reported_as_partial(serve):
+    serve((200, {"link": '<https://192.0.2.1/?page=2>; rel="next"'}, ["10.0.0.1:80"]))
+    (answer,) = collect(http, 1)
     assert (answer.servers, "first page" in answer.problem) == ((ONE,), True)
 
 
 # -- host names instead of addresses ----------------------------------------------------------------------------------------
 
 
-def test_host_names_are_re_resolved_and_keep_their_addresses_on_failure(monkeypatch):
+async def test_host_names_are_re_resolved_and_keep_their_addresses_on_failure(monkeypatch):
     monkeypatch.setattr(resolve_hosts, "REFRESH_S", 0)
     known = iter([["10.0.0.1"], ["10.0.0.1", "10.0.0.2"], OSError(-3, "Temporary failure in name resolution"), []])
 
@@ -314,13 +256,9 @@ def test_host_names_are_re_resolved_and_keep_their_addresses_on_failure(monkeypa
             raise found
         return [(2, 1, 6, "", (address, 0)) for address in found]
 
-    async def scenario():
-        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
-        answers = resolve_hosts.with_addresses(source())
-        async with asyncio.timeout(5), contextlib.aclosing(answers):
-            return [await anext(answers) for _ in range(3)]
-
-    first, second, third = asyncio.run(scenario())
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
+    async with asyncio.timeout(5), contextlib.aclosing(resolve_hosts.with_addresses(source())) as answers:
+        first, second, third = [await anext(answers) for _ in range(3)]
     assert (first, second) == ((ONE, THREE), (ONE, TWO, THREE))
     assert third == PartialAnswer((ONE, TWO, THREE), "cannot resolve web.example: Temporary failure in name resolution")
 

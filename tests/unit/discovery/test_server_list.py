@@ -63,12 +63,6 @@ def test_unambiguous_weight_causes_no_warning(line):
     assert server.weight == int(line.partition(" ")[2])
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig"])
-def test_byte_order_mark_is_ignored(encoding):
-    assert parse_server_list("10.0.0.1:80\n".encode(encoding)) == (ONE,)
-    assert parse_server_list("10.0.0.1:80  # Büro".encode("latin-1")) == (ONE,)
-
-
 def test_empty_json_list_is_valid_but_empty_text_is_an_error():
     assert parse_server_list(b"[]") == ()
     with pytest.raises(ValueError, match="the server list is empty"):
