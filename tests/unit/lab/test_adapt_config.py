@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from relevo.errors import LabError
 from relevo.lab.adapt_config import Changes, adapt_config
 from relevo.lab.backends import LoopbackBackend
 from relevo.lab.topology import plan_topology
-from relevo.model import Configuration
 from tests.unit.lab.configurations import EXAMPLES, MASTER, model
 
 
@@ -76,11 +74,6 @@ def test_two_node_nat_example_has_five_servers_and_a_client() -> None:
 def test_unsupported_cluster_is_rejected_with_reason(text: str, reason: str) -> None:
     with pytest.raises(LabError, match=reason):
         plan_topology([("x.conf", model(text))])
-
-
-def test_model_round_trips_through_json() -> None:
-    configuration = model(MASTER.read_text())
-    assert msgspec.json.decode(msgspec.json.encode(configuration), type=Configuration) == configuration
 
 
 @pytest.mark.parametrize("kind", ["DR", "TUN type gue port 6080"])

@@ -17,8 +17,7 @@ from relevo.lab.topology import Topology, plan_topology, prepare_packet_forwardi
 from relevo.planes import registry
 from tests.conftest import shell
 from tests.forked import in_child
-
-EXAMPLES = Path(__file__).parents[3] / "examples"
+from tests.unit.lab.configurations import EXAMPLES, model
 
 
 def example(name: str) -> Topology:
@@ -117,9 +116,7 @@ def test_namespace_hosts_share_lan_until_link_is_disconnected(monkeypatch: pytes
 
 
 def planned(lines: str) -> Topology:
-    return plan_topology(
-        [("file", compile_text(f"virtual_server 10.6.0.100 80 {{\nprotocol TCP\n{lines}\n}}\n", "file").configuration)]
-    )
+    return plan_topology([("file", model(f"virtual_server 10.6.0.100 80 {{\nprotocol TCP\n{lines}\n}}\n"))])
 
 
 @pytest.mark.parametrize("lines", ["lb_kind DR", "lb_kind NAT\nsorry_server_lvs_method DR"])

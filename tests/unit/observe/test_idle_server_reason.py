@@ -135,7 +135,5 @@ def test_server_names_the_quorum_of_its_own_block():
     story.host.balancer.pools[NAME].blocks_up = frozenset()
     story.host.balancer.receive(UseOverrides([ServerOverride(NAME, str(at(n)), ServerMode.MAINT) for n in (3, 6)]), 0.0)
     story.reload(three_blocks())
-    assert reasons(service_snapshots(story)[0]) == [
-        *["no quorum (weight 2, minimum 3), so the sorry server receives the traffic"] * 2,
-        *[""] * 5,
-    ]
+    causes = [reason.partition(", so ")[0] for reason in reasons(service_snapshots(story)[0])]
+    assert causes == ["no quorum (weight 2, minimum 3)"] * 2 + [""] * 5

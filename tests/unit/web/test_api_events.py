@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
-from typing import Any
 
 import msgspec
 import pytest
@@ -43,13 +41,8 @@ class DaemonWithEvents(FakeDaemon):
         return msgspec.json.encode(schema.EventList(NOW, events))
 
 
-def run(test: Callable[[DaemonWithEvents, EventEndpoints], Any]) -> Any:
-    async def work() -> Any:
-        daemon = DaemonWithEvents()
-        async with asyncio.timeout(10):
-            return await test(daemon, EventEndpoints(daemon, EventCache(daemon), SnapshotCache(daemon)))
-
-    return asyncio.run(work())
+def endpoints(daemon: DaemonWithEvents) -> EventEndpoints:
+    return EventEndpoints(daemon, EventCache(daemon), SnapshotCache(daemon))
 
 
 @pytest.mark.parametrize(
@@ -68,32 +61,28 @@ def run(test: Callable[[DaemonWithEvents, EventEndpoints], Any]) -> Any:
         (EventPollArguments(name="unknown", after=1, wait_s=0.05), []),
     ],
 )
-def test_filters_apply_before_the_limit(query: EventPollArguments, numbers: list[int]) -> None:
-    response = run(lambda _, events: events.list_events(query))
+async def test_filters_apply_before_the_limit(query: EventPollArguments, numbers: list[int]) -> None:
+    response = await asyncio.wait_for(endpoints(DaemonWithEvents()).list_events(query), 10)
     assert [event.number for event in msgspec.json.decode(response, type=schema.EventList).events] == numbers
 
 
-def test_long_poll_ignores_events_that_do_not_match() -> None:
-    async def test(daemon: DaemonWithEvents, events: EventEndpoints) -> bytes:
-        waiting = asyncio.create_task(events.list_events(EventPollArguments(name="VI_2", after=5, wait_s=9)))
-        for name in ("VI_1", "VI_2"):
-            await asyncio.sleep(0.05)
-            assert not waiting.done()
-            daemon.add(EventKind.INSTANCE, name)
-        return await waiting
-
-    (event,) = msgspec.json.decode(run(test), type=schema.EventList).events
+async def test_long_poll_ignores_events_that_do_not_match() -> None:
+    daemon = DaemonWithEvents()
+    waiting = asyncio.create_task(endpoints(daemon).list_events(EventPollArguments(name="VI_2", after=5, wait_s=9)))
+    for name in ("VI_1", "VI_2"):
+        await asyncio.sleep(0.05)
+        assert not waiting.done()
+        daemon.add(EventKind.INSTANCE, name)
+    (event,) = msgspec.json.decode(await waiting, type=schema.EventList).events
     assert (event.number, event.name) == (7, "VI_2")
 
 
-def test_stream_omits_events_that_do_not_match() -> None:
-    async def test(daemon: DaemonWithEvents, events: EventEndpoints) -> bytes:
-        stream = events.stream_chunks(EventFilterArguments(kind=EventKind.RELOAD), 4, NOW)
-        assert await anext(stream) == b":\n\n"
-        daemon.add(EventKind.RELOAD, "configuration")
-        return await anext(stream)
-
-    assert run(test).startswith(b"id: 1800000000.0:6\ndata: {")
+async def test_stream_omits_events_that_do_not_match() -> None:
+    daemon = DaemonWithEvents()
+    stream = endpoints(daemon).stream_chunks(EventFilterArguments(kind=EventKind.RELOAD), 4, NOW)
+    assert await anext(stream) == b":\n\n"
+    daemon.add(EventKind.RELOAD, "configuration")
+    assert (await asyncio.wait_for(anext(stream), 10)).startswith(b"id: 1800000000.0:6\ndata: {")
 
 
 def test_invalid_time_is_rejected_with_examples() -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -192,7 +190,7 @@ def test_static_files_are_cacheable(method):
     assert FakeClient(FakeDaemon(), ALL)("/static/../app.py").status == 404
 
 
-def test_stream_event_id_keeps_every_digit_of_the_start_time():
+async def test_stream_event_id_keeps_every_digit_of_the_start_time():
     """With a rounded start time, a client that reconnects would receive all events again."""
     began = NOW + 0.1234567
 
@@ -200,9 +198,7 @@ def test_stream_event_id_keeps_every_digit_of_the_start_time():
         async def after(self, *_: object) -> tuple[float, list[Event]]:
             return began, [Event(number=7, at=NOW, kind=EventKind.INSTANCE, name="VI_1", state="MASTER")]
 
-    sent = asyncio.run(
-        anext(EventEndpoints(FakeDaemon(), FakeEventCache(), None).stream_chunks(EventFilterArguments(), None, None))
-    )
+    sent = await anext(EventEndpoints(FakeDaemon(), FakeEventCache(), None).stream_chunks(EventFilterArguments(), None, None))
     state, number = sent.partition(b"id: ")[2].partition(b"\n")[0].split(b":")
     assert (float(state), number) == (began, b"7")
 

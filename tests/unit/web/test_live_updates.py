@@ -52,25 +52,21 @@ async def test_random_changes_keep_every_browser_up_to_date(monkeypatch: pytest.
         assert {name: "\n".join(lines) for name, lines in browser.texts.items()} == current
 
 
-def test_recent_state_gets_edits_and_expired_state_gets_the_whole_page(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_recent_state_gets_edits_and_expired_state_gets_the_whole_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_updates, "RENDER_INTERVAL_S", 0.0)
     number = 0
 
     async def render(_: View) -> Mapping[str, str]:
         return {"busy": f"<p>\n{number}\n</p>", "idle": "always the same"}
 
-    async def scenario() -> None:
-        nonlocal number
-        pages = LiveUpdates(render, "1")
-        first = await pages.changes(VIEW, "")
-        assert first.parts == {"busy": "<p>\n0\n</p>", "idle": "always the same"}
-        assert (await pages.changes(VIEW, first.at)) == Changes(first.at, "1")
-        for number in range(1, MAX_STATES + 1):
-            changes = await pages.changes(VIEW, first.at)
-            assert changes.edits == ({"busy": [(1, 1, [str(number)])]} if number < MAX_STATES else {})
-        assert changes.parts.keys() == {"busy", "idle"}
-
-    asyncio.run(scenario())
+    pages = LiveUpdates(render, "1")
+    first = await pages.changes(VIEW, "")
+    assert first.parts == {"busy": "<p>\n0\n</p>", "idle": "always the same"}
+    assert (await pages.changes(VIEW, first.at)) == Changes(first.at, "1")
+    for number in range(1, MAX_STATES + 1):
+        changes = await pages.changes(VIEW, first.at)
+        assert changes.edits == ({"busy": [(1, 1, [str(number)])]} if number < MAX_STATES else {})
+    assert changes.parts.keys() == {"busy", "idle"}
 
 
 async def test_equal_views_share_one_rendering_and_all_receive_its_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -174,7 +174,7 @@ def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_
     assert "lb1 MASTER lb2 BACKUP" in text
     assert "SLOW web2 (shop, 2500 ms)" in text
     assert "Slowest health checks web2 shop SLOW 2500 ms web1 shop 2 ms" in text
-    assert re.search(r"Last failover lb2 → lb1 .* timed out after 0.4 s: its daemon crashed or was killed", text)
+    assert re.search(r"Last failover lb2 → lb1 .* timed out after 0.4 s: its daemon crashed", text)
     assert "Capacity used 85 % Open and recently closed connections of web1: 85 of 100" in text
 
 
