@@ -184,7 +184,7 @@ class ReloadWatch:
         for instance in snapshot.vrrp.instances:
             if instance.name in self._faulty:
                 continue
-            if any(tracker.kind == "script" and tracker.value is None for tracker in instance.trackers):
+            if any(tracker.kind == TrackerKind.SCRIPT and tracker.value is None for tracker in instance.trackers):
                 yield PhaseResult(Symbol.PENDING, f"a script of {instance.name} has no result")
             elif instance.state == VrrpState.FAULT and not instance.is_standby:
                 is_settled = now - self._applied_at >= BACKUP_WATCH_S  # a new interface or BFD session needs time to come up

@@ -88,7 +88,7 @@ INPUTS = {
     Symbol.RESTART: Restart("virtual_router_id changed"),
     Symbol.PLANE_READY: SetPlaneReady(True),
     Symbol.STALL: StallDetected(5.0),
-    Symbol.EARLY_TAKEOVER: EarlyTakeover(because("it is lost")),
+    Symbol.EARLY_TAKEOVER: EarlyTakeover(because("it is lost"), 0.4),
     Symbol.IMMEDIATE_TAKEOVER: ImmediateTakeover(because("it has given up")),
 }
 
@@ -195,7 +195,7 @@ def test_owner_and_early_takeover_wait_for_startup_delay():
     for machine in (owner, other):
         machine.hold_until = 7.0
         machine.receive(Start(), 5.0)
-    other.receive(EarlyTakeover(because("it is lost")), 6.0)
+    other.receive(EarlyTakeover(because("it is lost"), 0.4), 6.0)
     assert owner.deadline() == other.deadline() == 7.0
 
 
@@ -327,9 +327,10 @@ def test_priority_0_shortens_wait_to_skew_time():
 
 
 def test_early_takeover_ends_wait_unless_master_has_resigned_or_advertises_again():
-    machine, early = backup(), EarlyTakeover(because("it is lost"))
+    machine, early = backup(), EarlyTakeover(because("it is lost"), 0.4)
     assert (machine.receive(early, 1.0), machine.deadline()) == ([], 1.0)
     assert Transition(BACKUP, MASTER, early.reason) in machine.expire(1.0)
+    assert machine.silence_s == 0.4
     for priority, source, due in ((0, HIGH, 1.609375), (0, LOW, 1.609375), (200, HIGH, 4.609375)):
         machine = backup()
         for given in (advert_from(200), early, advert_from(priority, source), *[early] * ((priority, source) == (0, HIGH))):
@@ -838,10 +839,12 @@ def test_master_stops_announcing_after_two_counter_announcements_until_conflict_
     assert announced == [102, 104, 183, 190]
 
 
-@pytest.mark.parametrize(("stall_s", "detected_s", "announces"), [(4.0, 9.0, False), (4.1, 9.0, True), (0.5, 0.4, True)])
-def test_master_announces_vips_once_after_stall_that_backups_may_have_noticed(stall_s, detected_s, announces):
+@pytest.mark.parametrize(
+    ("stall_s", "heartbeats", "announces"), [(4.0, False, False), (4.1, False, True), (0.33, True, False), (0.35, True, True)]
+)
+def test_master_announces_vips_once_after_stall_that_backups_may_have_noticed(stall_s, heartbeats, announces):
     machine = master(advert_interval_s=2.0)
-    machine.stall_detected_after_s = detected_s
+    machine.has_heartbeats = heartbeats
     machine.expire(100.0)
     machine.receive(Reconfigure(instance(advert_interval_s=2.0, garp=GarpPolicy(repeat=3)), grouped=False), 100.0)
     assert machine.receive(StallDetected(stall_s), 104.0) == machine.receive(StallDetected(stall_s), 105.0) == []
@@ -997,7 +1000,7 @@ def test_causes_from_before_the_start_are_all_named():
 def test_previous_master_in_fault_does_not_report_itself_as_master():
     machine = backup()
     machine.receive(advert_from(50), 0.0)
-    machine.receive(EarlyTakeover(because("it is lost")), 0.0)
+    machine.receive(EarlyTakeover(because("it is lost"), 0.4), 0.0)
     machine.expire(0.0)
     machine.receive(failing("eth0"), 1.0)
     assert (machine.master_address, machine.master_priority) == ("", 0)
@@ -1094,6 +1097,7 @@ def test_preemption_resumes_after_failover_target_times_out():
     machine.receive(advert_from(50), 0.2)
     silent = because("master 192.168.6.9 timed out after 3.61 s: crash or network partition")
     assert Transition(BACKUP, MASTER, silent) in machine.expire(machine.deadline())
+    assert machine.silence_s == pytest.approx(3.609375)
     machine.receive(advert_from(200), 9.0)
     before = machine.deadline()
     machine.receive(advert_from(50), 9.5)

@@ -20,7 +20,7 @@ def test_new_priority_changes_the_skew_time_of_the_current_wait(priority, now, d
     assert machine.deadline() == deadline
 
 
-@pytest.mark.parametrize("event", [EarlyTakeover(because("heartbeats")), StallDetected(3.0)])
+@pytest.mark.parametrize("event", [EarlyTakeover(because("heartbeats"), 0.4), StallDetected(3.0)])
 def test_new_priority_does_not_change_a_wait_without_a_skew_time(event):
     machine = backup(priority=128)
     machine.receive(event, 3.4)

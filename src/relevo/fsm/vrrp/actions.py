@@ -23,6 +23,7 @@ from typing import Final
 from relevo.fsm.base import Timers
 from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import Fault, FaultKind
+from relevo.fsm.heartbeat import SHORTEST_LOSS_S
 from relevo.fsm.preemption import Preemption, PreemptionWait
 from relevo.fsm.reporting import Incident, ProblemLog
 from relevo.fsm.vrrp import timers
@@ -123,6 +124,7 @@ class Actions:
         self._preempt_reason: Reason | None = None  # the master is alive, but has a lower priority
         self._outranks_master = False  # see ``ImmediateTakeover``
         self._outranks_until = -math.inf
+        self.silence_s = 0.0  # how long the previous master was silent, if the reason for the takeover is its timeout
 
         # From heartbeats.
         self.awaits_fencing = False  # no takeover until ``fence_script`` has succeeded
@@ -133,7 +135,6 @@ class Actions:
         self.preferred_backups = 0  # those whose master-down timer may fire at the same time
         self._has_deferred = False  # to them, since the last advert
         self.contested_priority: int | None = None  # see ``node.vrrp.heartbeat.established_master``
-        self.stall_detected_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
 
         # The extensions that the configuration allows.
         self.defends_vips = True
@@ -420,7 +421,7 @@ class Actions:
     def take_over_early(self, event: EarlyTakeover, now: float) -> list[Effect]:
         """End the wait. After priority 0 the skew time is kept, because the previous master's notify scripts need it."""
         if not self._resigned_master:
-            self._early_reason = event.reason
+            self._early_reason, self.silence_s = event.reason, event.silence_s
             self._shorten_wait(0.0, now)
         return []
 
@@ -458,7 +459,8 @@ class Actions:
             return Reason(ReasonKind.MASTER_STEPPED_DOWN, (self._resigned_master, Reason(ReasonKind.STEP_DOWN_CAUSE_UNKNOWN)))
         if reason := self._early_reason or self._preempt_reason:
             return reason
-        silence = f"{now - self._silent_since:.3g} s"
+        self.silence_s = now - self._silent_since
+        silence = f"{self.silence_s:.3g} s"
         if not self.master_address:
             return Reason(ReasonKind.NO_ADVERT, (silence,))
         return Reason(ReasonKind.MASTER_TIMED_OUT, (self.master_address, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
@@ -549,8 +551,9 @@ class Actions:
 
     def may_have_been_replaced(self, stalled_s: float) -> bool:
         """Whether a backup may have taken over during a stall of this master."""
-        instance = self.instance
-        return stalled_s > min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.stall_detected_after_s)
+        if self.has_heartbeats and stalled_s > SHORTEST_LOSS_S:
+            return True
+        return stalled_s > (self.instance.down_timer_adverts - 1) * self.instance.advert_interval_s
 
     def refresh(self, _: object, now: float) -> list[Effect]:
         self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)

@@ -103,6 +103,7 @@ class EarlyTakeover(msgspec.Struct, frozen=True):
     """Heartbeats show that the master is gone, so a backup need not wait for its master-down timer."""
 
     reason: Reason
+    silence_s: float
 
 
 class ImmediateTakeover(msgspec.Struct, frozen=True):

@@ -45,9 +45,13 @@ def _cause(tracker: TrackerSnapshot) -> str:
     """Return the finding without the description of the command or check, for which a line has no room."""
     if not tracker.finding:
         return ""
-    if tracker.finding.kind in (ReasonKind.RUN_FAILED, ReasonKind.CHECK_FAILED):
-        return str(tracker.finding.values[-1]).removeprefix(f"{Failure.WRONG_ROLE}: ")
-    return str(tracker.finding)
+    if tracker.finding.kind not in (ReasonKind.RUN_FAILED, ReasonKind.CHECK_FAILED):
+        return str(tracker.finding)
+    match tracker.finding.values[-1]:
+        case Reason(ReasonKind.OF, (Reason(Failure.WRONG_ROLE), detail)):
+            return str(detail)
+        case failure:
+            return str(failure)
 
 
 def failed_services(instance: InstanceSnapshot, passes_on: PassesOn) -> Reason | None:

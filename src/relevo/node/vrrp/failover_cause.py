@@ -22,7 +22,8 @@ from msgspec.structs import replace
 
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model.reason import Reason, ReasonKind
-from relevo.node.cluster.peer_table import LOST_S, UNREACHABLE_S, PeerTable, sanitised
+from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.peer_table import LOST_S, UNREACHABLE_S, Peer, PeerTable, sanitised
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
 from relevo.node.vrrp.router import Router
 from relevo.wire.cluster.hello import MAX_NAME, Hello, truncate
@@ -72,32 +73,27 @@ class Takeovers:
         self._unexplained: dict[str, _Unexplained] = {}  # by instance
         self._last_cause: Reason | None = None  # that the last hello has supplied
 
-    def begin(self, instance: str, router_id: int, reason: Reason, now: float) -> Reason:
-        """Record that an instance became master; return its reason with the best cause known so far."""
+    def begin(self, instance: str, router_id: int, reason: Reason, silence_s: float, now: float) -> Reason:
+        """Record that an instance became master; return its reason with the best cause known so far.
+
+        ``silence_s`` is the time for which the previous master was silent; 0 unless it has timed out.
+        """
         self._unexplained.pop(instance, None)
         if reason.kind not in TAKEOVERS:
             return reason
-        silence_s = _silence_s(reason)
         takeover = _Unexplained(reason, router_id, now, self._hello_source_of(instance, master_of(reason), now - silence_s))
+        peer = self._peers.get(takeover.peer_address) or Peer()
+        cause = _reported_cause(peer.hello, peer.since, takeover) if peer.hello else None
         if reason.kind == ReasonKind.MASTER_LOWER:
-            return self._explain_preemption(takeover)
-        if (peer := self._peers.get(takeover.peer_address)) and peer.hello:
-            if (cause := _reported_cause(peer.hello, peer.since, takeover)) is not None:
-                return _with_cause(reason, cause)
-            # A crashed master can have sent hellos for one interval after its last advert, but not in the last third of the
-            # timeout. A hello in that period shows that its daemon was still running.
-            if peer.since > now - silence_s / 3:
-                return _with_cause(reason, Reason(ReasonKind.DAEMON_UP))
+            return _explain_preemption(reason, cause)
+        if cause is not None:
+            return _with_cause(reason, cause)
+        # A crashed master can have sent hellos for one interval after its last advert, but not in the last third of the
+        # timeout. A hello in that period shows that its daemon was still running.
+        if peer.hello and peer.since > now - silence_s / 3:
+            return _with_cause(reason, Reason(ReasonKind.DAEMON_UP))
         self._unexplained[instance] = takeover
         return reason
-
-    def _explain_preemption(self, takeover: _Unexplained) -> Reason:
-        """If a failed check has lowered the master's priority, that check is the cause of the failover."""
-        peer = self._peers.get(takeover.peer_address)
-        cause = _reported_cause(peer.hello, peer.since, takeover) if peer and peer.hello else None
-        if cause is None or cause.kind != FaultKind.SCRIPT_FAILED:
-            return takeover.reason
-        return Reason(ReasonKind.MASTER_STEPPED_DOWN, (master_of(takeover.reason), cause))
 
     def _hello_source_of(self, instance: str, master: str, last_advert_at: float) -> str:
         """Return the source address of a master's hellos. Its adverts may use another address, such as a link-local one."""
@@ -141,8 +137,10 @@ class Takeovers:
     def explain(self, event: Event, routers: Mapping[str, Router], now: float) -> Iterator[Event | Amended]:
         """Yield the messages for an event of the engine: the event with its cause, and the takeovers that it explains."""
         match event:
-            case InstanceChanged(name=name, state="MASTER", reason=reason):
-                yield replace(event, reason=self.begin(name, routers[name].instance.virtual_router_id, reason, now))
+            case InstanceChanged(name=name, state=VrrpState.MASTER, reason=reason):
+                router = routers[name]
+                silence_s = router.machine.silence_s if reason.kind == ReasonKind.MASTER_TIMED_OUT else 0.0
+                yield replace(event, reason=self.begin(name, router.instance.virtual_router_id, reason, silence_s, now))
             case HostProbed(address=address, replies=replies):
                 yield from self.add_evidence(address, ReasonKind.HOST_UP if replies else ReasonKind.HOST_DOWN, now)
             case PeerChanged(address=address, reason=Reason(kind=kind)) if kind in _BY_ICMP:
@@ -166,9 +164,11 @@ def cause_of(reason: Reason) -> Reason:
     return cause
 
 
-def _silence_s(reason: Reason) -> float:
-    """Return how long no advert was received before a takeover. The reason stores this as text: ``3.6 s``."""
-    return float(str(reason.values[1]).split()[0]) if reason.kind == ReasonKind.MASTER_TIMED_OUT else 0.0
+def _explain_preemption(reason: Reason, reported: Reason | None) -> Reason:
+    """If a failed check has lowered the master's priority, that check is the cause of the failover."""
+    if reported is None or reported.kind != FaultKind.SCRIPT_FAILED:
+        return reason
+    return Reason(ReasonKind.MASTER_STEPPED_DOWN, (master_of(reason), reported))
 
 
 def _reported_cause(hello: Hello, received_at: float, takeover: _Unexplained) -> Reason | None:

@@ -4,10 +4,12 @@ import pytest
 
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.node.cluster.peer_table import PeerTable
-from relevo.node.vrrp.effects import HostProbed, PeerChanged
+from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
 from relevo.node.vrrp.failover_cause import Takeovers, cause_of
 from relevo.node.vrrp.inputs import HelloReceived
+from relevo.node.vrrp.router import Router
 from relevo.wire.cluster.hello import Hello, StepDownReport
+from tests.unit.node.vrrp.simulated_host import instance
 
 MASTER, VRID, NOW = "192.0.2.1", 51, 100.0
 TIMED_OUT = Reason(ReasonKind.MASTER_TIMED_OUT, (MASTER, "3.6 s", Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
@@ -30,6 +32,13 @@ class Observer:
         self.table = PeerTable()
         self.takeovers = Takeovers(self.table)
 
+    def take_over(self, reason, name="VI_1", vrid=VRID):
+        """Return the reason that is reported for a takeover. The last master that timed out was silent for 3.6 s."""
+        router = Router(instance(name, virtual_router_id=vrid), grouped=False, utc=lambda: 0.0)
+        router.machine.silence_s = 3.6
+        (change,) = self.takeovers.explain(InstanceChanged(name, "MASTER", 100, reason), {name: router}, NOW)
+        return change.reason
+
     def receive(self, address, message, now):
         amended = self.takeovers.receive(address, message, now)
         self.table.receive(HelloReceived(address, message), now)
@@ -41,7 +50,7 @@ def cause(reason, before=(), after=(), director=MASTER):
     node = Observer()
     for at, message in before:
         node.receive(director, message, at)
-    reason = node.takeovers.begin("VI_1", VRID, reason, NOW)
+    reason = node.take_over(reason)
     for at, message in after:
         for _, previous, amended in node.receive(director, message, at):
             assert previous == reason
@@ -106,12 +115,12 @@ def test_hello_from_other_address_applies_only_if_sender_was_master():
 
 
 def test_network_evidence_applies_only_if_recent_and_more_specific():
-    takeovers = Observer().takeovers
-    takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
-    takeovers.begin("VI_2", VRID + 1, STEPPED_DOWN, NOW)
+    node = Observer()
+    node.take_over(TIMED_OUT)
+    node.take_over(STEPPED_DOWN, "VI_2", VRID + 1)
 
     def amended_by(master, kind, at):
-        return [name for amended in takeovers.add_evidence(master, kind, at) for name, *_ in amended.takeovers]
+        return [name for amended in node.takeovers.add_evidence(master, kind, at) for name, *_ in amended.takeovers]
 
     assert amended_by("192.0.2.9", ReasonKind.HOST_UP, 101) == []
     assert amended_by(MASTER, ReasonKind.HOST_UP, 101) == ["VI_1"]
@@ -123,7 +132,7 @@ def test_network_evidence_applies_only_if_recent_and_more_specific():
 def test_reason_from_peer_is_escaped():
     node = Observer()
     node.receive(MASTER, hello(Reason("a\nb", (text_reason("c\nSubject: \x1b"),))), 99.5)
-    assert str(node.takeovers.begin("VI_1", VRID, STEPPED_DOWN, NOW)).isprintable()
+    assert str(node.take_over(STEPPED_DOWN)).isprintable()
 
 
 def test_peer_events_carry_the_reason_from_its_last_hello():
@@ -135,7 +144,7 @@ def test_peer_events_carry_the_reason_from_its_last_hello():
 
     node.receive(MASTER, hello(ending=STOPPED), 90.0)
     assert reason(heard=False) == STOPPED
-    node.takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
+    node.take_over(TIMED_OUT)
     node.receive(MASTER, hello(DIED, 1e4, started_at=2.0), 160.0)
     assert reason(heard=True) == DIED
 
@@ -146,8 +155,8 @@ def test_probes_and_icmp_errors_explain_a_timeout():
     for event, kind in zip(
         events, (ReasonKind.HOST_DOWN, ReasonKind.DAEMON_DOWN, ReasonKind.HOST_DOWN, ReasonKind.HOST_UP), strict=True
     ):
-        takeovers = Observer().takeovers
-        takeovers.begin("other", VRID, Reason(TIMED_OUT.kind, ("192.0.2.9", *TIMED_OUT.values[1:])), NOW)
-        takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
-        amended, *passed_on = takeovers.explain(event, {}, NOW)
+        node = Observer()
+        node.take_over(Reason(TIMED_OUT.kind, ("192.0.2.9", *TIMED_OUT.values[1:])), "other")
+        node.take_over(TIMED_OUT)
+        amended, *passed_on = node.takeovers.explain(event, {}, NOW)
         assert ([cause_of(new).kind for *_, new in amended.takeovers], passed_on) == ([kind], [event] * (event in errors))

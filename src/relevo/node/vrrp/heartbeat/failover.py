@@ -98,7 +98,6 @@ class HeartbeatFailover:
         self._context.heartbeat_numbers = covered_instances(configuration)
         self.quorum.configure(now)
         for name, router in self._context.routers.items():
-            router.machine.stall_detected_after_s = SHORTEST_LOSS_S if name in self._numbers else math.inf
             router.machine.has_heartbeats = name in self._numbers
             router.machine.tolerates_carrier_loss = tolerated_carrier_loss_s(router.instance, configuration.directors) > 0
         uncovered = [name for name in self._context.routers if name not in self._numbers]
@@ -171,9 +170,7 @@ class HeartbeatFailover:
         effects += self._hold_backups(chosen[Action.FENCE], chosen[Action.WAIT], others, now)
         overdue = [other for other in chosen[Action.VRRP] if other.key in self.evidence.unreachable and _is_released(other)]
         for other in (*chosen[Action.TAKE_OVER], *overdue):
-            silence = _describe_silence(other, now)
-            reason = Reason(ReasonKind.MASTER_TIMED_OUT, (other.status.source, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
-            effects += self._routers.feed(other.router, vrrp.EarlyTakeover(reason), now)
+            effects += self._routers.feed(other.router, _early_takeover(other, now), now)
             self._record_shortened_wait(other, other.peer.unreachable_since)
         effects += self._take_over_alone(now)
 
@@ -391,10 +388,12 @@ class HeartbeatFailover:
         return effects
 
 
-def _describe_silence(master: PeerInstance, now: float) -> Reason | str:
+def _early_takeover(master: PeerInstance, now: float) -> vrrp.EarlyTakeover:
     instance, silence_s = master.router.instance, now - master.peer.unreachable_since
     was_tolerated = instance.tolerates_silence and silence_s >= tolerated_silence_s(instance)
-    return Reason(ReasonKind.TOLERATED_SILENCE, (f"{silence_s:.3g} s",)) if was_tolerated else f"{silence_s:.3g} s"
+    silence = Reason(ReasonKind.TOLERATED_SILENCE, (f"{silence_s:.3g} s",)) if was_tolerated else f"{silence_s:.3g} s"
+    reason = Reason(ReasonKind.MASTER_TIMED_OUT, (master.status.source, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
+    return vrrp.EarlyTakeover(reason, silence_s)
 
 
 def _competes(other: PeerInstance, *, is_master_silent: bool) -> bool:
