@@ -13,9 +13,11 @@ from msgspec.structs import replace
 
 from relevo.config import Severity, compile_text
 from relevo.fsm.base import Rule
-from relevo.fsm.vrrp import Symbol, VrrpMachine, machine
+from relevo.fsm.vrrp import machine
 from relevo.fsm.vrrp.actions import Actions
 from relevo.fsm.vrrp.address_defence import AddressDefence
+from relevo.fsm.vrrp.machine import VrrpMachine
+from relevo.fsm.vrrp.states_and_inputs import Symbol
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp import engine

@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import VrrpMachine
+from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.model import Configuration
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.model.vrrp_state import VrrpState

@@ -11,7 +11,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from relevo.fsm.base import Rule, ignored
-from relevo.fsm.vrrp import GroupCommand, Reconfigure, Restart, SendAdvert, Symbol, VrrpMachine
+from relevo.fsm.vrrp.machine import VrrpMachine
+from relevo.fsm.vrrp.states_and_inputs import GroupCommand, Reconfigure, Restart, SendAdvert, Symbol
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.model.vrrp_state import VrrpState

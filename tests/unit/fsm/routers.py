@@ -2,7 +2,8 @@
 
 from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import Fault, FaultKind
-from relevo.fsm.vrrp import AdvertReceived, BeginFailover, SetFaults, Start, Stop, VrrpMachine
+from relevo.fsm.vrrp.machine import VrrpMachine
+from relevo.fsm.vrrp.states_and_inputs import AdvertReceived, BeginFailover, SetFaults, Start, Stop
 from relevo.model import GarpPolicy, VirtualAddress, VrrpInstance
 from relevo.model.vrrp_state import VrrpState
 from relevo.wire.vrrp import Advert

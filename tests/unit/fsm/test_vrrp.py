@@ -8,7 +8,8 @@ import pytest
 from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
-from relevo.fsm.vrrp import (
+from relevo.fsm.vrrp.machine import VrrpMachine
+from relevo.fsm.vrrp.states_and_inputs import (
     AdvertReceived,
     AllowPreemption,
     Announce,
@@ -37,7 +38,6 @@ from relevo.fsm.vrrp import (
     Transition,
     VipClaimed,
     VipConflict,
-    VrrpMachine,
 )
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
 from relevo.model.problem_kinds import IncidentKind, Kind

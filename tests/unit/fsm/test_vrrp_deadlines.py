@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.fsm.fault_kinds import Fault, FaultKind
-from relevo.fsm.vrrp import EarlyTakeover, OfferTakeover, SendAdvert, SetFaults, SetPriority, StallDetected
+from relevo.fsm.vrrp.states_and_inputs import EarlyTakeover, OfferTakeover, SendAdvert, SetFaults, SetPriority, StallDetected
 from relevo.model.vrrp_state import VrrpState
 from tests.unit.fsm.routers import HIGH, LOW, advert_from, backup, failing, logs, master
 from tests.unit.reasons import because

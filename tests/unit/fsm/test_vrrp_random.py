@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.fsm.vrrp import (
+from relevo.fsm.vrrp.states_and_inputs import (
     GroupCommand,
     OfferTakeover,
     Reconfigure,

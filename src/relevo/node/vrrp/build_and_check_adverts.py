@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import VrrpMachine
+from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.model import AuthHmac, VrrpInstance
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.auth_hmac import HmacAuthenticator

@@ -15,9 +15,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import ClassVar, Final
 
-from relevo.fsm import vrrp
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
+from relevo.fsm.vrrp.states_and_inputs import AdvertReceived, VipClaimed
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import SubjectKind, owners
@@ -114,7 +114,7 @@ class PacketReceiver:
         if sender_is_master:
             self._routers.cancel_resume(router.instance.name)
         followed_last_resort = router.machine.master_priority == PRIORITY_LAST_RESORT
-        effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
+        effects = self._routers.feed(router, AdvertReceived(advert, source), now)
         if followed_last_resort != (router.machine.master_priority == PRIORITY_LAST_RESORT):
             self._context.needs_reconcile = True  # ``local_services`` counts the moves from such a master
         effects += self._context.peers.record_advert(source)
@@ -201,7 +201,7 @@ class PacketReceiver:
     def _receive_vip_claim(self, router: Router, claim: inputs.AddressClaimed, now: float) -> list[Effect]:
         if router.instance.address_provider is not None:
             return []  # a former master keeps the VIPs until the provider has moved them
-        claimed = vrrp.VipClaimed(claim.address, claim.hardware_address, claim.announced)
+        claimed = VipClaimed(claim.address, claim.hardware_address, claim.announced)
         if router.machine.state is not VrrpState.MASTER:
             return self._routers.feed(router, claimed, now)
         is_periodic = self._vip_probes.is_reply(claim) and not self.conflicts.is_probing(claim)

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from relevo.fsm import sync_group, vrrp
+from relevo.fsm import sync_group
 from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import GROUP_FAULT, Fault, FaultKind
 from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.tracker_weights import TrackingResult
+from relevo.fsm.vrrp.states_and_inputs import SetFaults, SetPriority, Start
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
@@ -117,11 +118,11 @@ class InstanceEvaluator:
                 if router.instance.notify_priority_changes and machine.state in (VrrpState.MASTER, VrrpState.BACKUP):
                     effects.append(InstanceNoticed(name, f"{machine.state}_PRIORITY", priority))
                 effects.append(Log(f"({name}) Changing effective priority from {machine.priority} to {priority}"))
-            effects += self._routers.feed(router, vrrp.SetPriority(priority), now)
+            effects += self._routers.feed(router, SetPriority(priority), now)
         if machine.faults != faults:
             effects += (_log_line(name, fault) for fault in faults if fault not in machine.faults)
             effects += [Log(f"({name}) Fault cleared: {fault}") for fault in machine.faults if fault not in faults]
-            effects += self._routers.feed(router, vrrp.SetFaults(faults), now)
+            effects += self._routers.feed(router, SetFaults(faults), now)
         return effects
 
     def _start(self, now: float) -> list[Effect]:
@@ -142,7 +143,7 @@ class InstanceEvaluator:
                 effects.append(Log(f"({name}) {router.machine.reason}"))
             router.pending_tracker = tracker
             if not tracker and (router.opened or router.machine.faults):
-                effects += self._routers.feed(router, vrrp.Start(resume=name in self._routers.resume), now)
+                effects += self._routers.feed(router, Start(resume=name in self._routers.resume), now)
                 self._routers.resume -= {name}
         return effects
 

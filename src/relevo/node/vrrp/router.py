@@ -20,7 +20,7 @@ from relevo.fsm.base import earliest
 from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.tracker_weights import TrackingResult, evaluate
-from relevo.fsm.vrrp import VrrpMachine
+from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.model import VrrpInstance
 from relevo.model.link import Link
 from relevo.model.problem_kinds import IncidentKind

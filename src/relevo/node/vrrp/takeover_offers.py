@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
-from relevo.fsm import vrrp
 from relevo.fsm.reporting import ProblemLog
+from relevo.fsm.vrrp.states_and_inputs import OfferTakeover
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import Kind
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
@@ -96,7 +96,7 @@ class TakeoverOffers:
         for name, router in routers.items():
             if name in self._offering:  # a backup takes over all members of a group at once, so all wait equally long
                 wait_s = max(routers[member].machine.failover_wait_s() for member in self._routers.groups.members_with(name))
-                effects += self._routers.feed(router, vrrp.OfferTakeover(wait_s), now)
+                effects += self._routers.feed(router, OfferTakeover(wait_s), now)
         return effects
 
 

@@ -19,11 +19,12 @@ from typing import ClassVar, Final
 
 from msgspec.structs import replace
 
-from relevo.fsm import sync_group, vrrp
+from relevo.fsm import sync_group
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import RaiseProblem
 from relevo.fsm.sync_group import SyncGroupMachine
+from relevo.fsm.vrrp import states_and_inputs as vrrp
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import IncidentKind, Kind

@@ -11,7 +11,7 @@ import pytest
 from relevo.config import PositionIndex, compile_text, render
 from relevo.config.tools.pair_check import Node, check_pair
 from relevo.fsm.tracker_weights import evaluate
-from relevo.fsm.vrrp import VrrpMachine
+from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.model import VrrpInstance
 from relevo.node.cluster.config_consistency import declared_digest
 from relevo.node.vrrp.build_and_check_adverts import AdvertCodec

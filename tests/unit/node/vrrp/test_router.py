@@ -4,7 +4,7 @@ import pytest
 
 from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
-from relevo.fsm.vrrp import Start
+from relevo.fsm.vrrp.states_and_inputs import Start
 from relevo.model import VrrpTransport
 from relevo.model.link import Link
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, ObservedAddress

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from relevo.fsm.reporting import ProblemLog
-from relevo.fsm.vrrp import OfferTakeover
+from relevo.fsm.vrrp.states_and_inputs import OfferTakeover
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.inputs import PlaneFailing

@@ -13,7 +13,6 @@ from typing import ClassVar, Final
 
 from msgspec.structs import replace
 
-from relevo.fsm import vrrp
 from relevo.fsm.base import NextUpdate, earliest
 from relevo.fsm.evidence import tolerated_carrier_loss_s, tolerated_silence_s
 from relevo.fsm.fault_kinds import Fault, FaultKind
@@ -28,6 +27,7 @@ from relevo.fsm.heartbeat import (
 )
 from relevo.fsm.preemption import Preemption
 from relevo.fsm.reporting import set_problems
+from relevo.fsm.vrrp.states_and_inputs import AdvertReceived, EarlyTakeover
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import SubjectKind, owners
@@ -284,7 +284,7 @@ class HeartbeatFailover:
             return []
         addresses = tuple(virtual.address for virtual in instance.addresses)
         advert = Advert(instance.version, instance.virtual_router_id, priority, router.machine.master_interval_s, addresses)
-        return self._routers.feed(router, vrrp.AdvertReceived(advert, other.status.source, from_heartbeat=True), now)
+        return self._routers.feed(router, AdvertReceived(advert, other.status.source, from_heartbeat=True), now)
 
     def _record_shortened_wait(self, other: PeerInstance, since: float) -> None:
         self._vrrp_takeovers[other.router.instance.name] = since + other.router.machine.master_down_s(), not other.peer.is_alive
@@ -388,12 +388,12 @@ class HeartbeatFailover:
         return effects
 
 
-def _early_takeover(master: PeerInstance, now: float) -> vrrp.EarlyTakeover:
+def _early_takeover(master: PeerInstance, now: float) -> EarlyTakeover:
     instance, silence_s = master.router.instance, now - master.peer.unreachable_since
     was_tolerated = instance.tolerates_silence and silence_s >= tolerated_silence_s(instance)
     silence = Reason(ReasonKind.TOLERATED_SILENCE, (f"{silence_s:.3g} s",)) if was_tolerated else f"{silence_s:.3g} s"
     reason = Reason(ReasonKind.MASTER_TIMED_OUT, (master.status.source, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
-    return vrrp.EarlyTakeover(reason, silence_s)
+    return EarlyTakeover(reason, silence_s)
 
 
 def _competes(other: PeerInstance, *, is_master_silent: bool) -> bool:

@@ -14,10 +14,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.fsm import vrrp
 from relevo.fsm.base import NextUpdate
 from relevo.fsm.fault_kinds import GROUP_FAULT, TRACKER_FAULTS
 from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, Liveness
+from relevo.fsm.vrrp.states_and_inputs import ImmediateTakeover
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect
@@ -67,7 +67,7 @@ class LastCandidate:
         effects: list[Effect] = []
         for name in alone:
             if all(member in alone for member in self._routers.groups.members_with(name)):
-                effects += self._routers.feed(routers[name], vrrp.ImmediateTakeover(_reason(routers[name])), now)
+                effects += self._routers.feed(routers[name], ImmediateTakeover(_reason(routers[name])), now)
         return effects
 
     def _receives_adverts(self, name: str) -> bool:

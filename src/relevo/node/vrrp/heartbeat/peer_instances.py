@@ -10,7 +10,7 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, PeerLiveness
-from relevo.fsm.vrrp import VrrpMachine
+from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.model import Configuration
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.router import Router
