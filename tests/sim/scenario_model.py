@@ -220,7 +220,7 @@ class Run:
         add, director = kernel.add, self.director
 
         def add_unless_virtual(address: InterfaceAddress, *, marked: bool = False) -> str:
-            return "Permission denied" if address.address in director.context.vips() else add(address, marked=marked)
+            return "Permission denied" if address.address in director.context.vips else add(address, marked=marked)
 
         kernel.add = add_unless_virtual  # type: ignore[method-assign]
         self.refused = True

@@ -79,11 +79,6 @@ class Timers(Generic[T]):
     def __init__(self) -> None:
         self._due: dict[T, float] = {}
 
-    def copy(self) -> Timers[T]:
-        clone: Timers[T] = Timers()
-        clone._due = dict(self._due)
-        return clone
-
     def set(self, timer: T, at: float) -> None:
         self._due[timer] = at
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from copy import copy
 from typing import ClassVar, Final
 
 import msgspec
@@ -211,9 +210,6 @@ class CheckMachine:
         if self.passes:
             return Reason(ReasonKind.CHECK_RISING, (str(self.passes), str(self.timing.rise)))
         return self.last.reason if self.last else Reason(ReasonKind.NOT_CHECKED)
-
-    def copy(self) -> CheckMachine:
-        return copy(self)
 
     def reconfigure(self, timing: CheckTiming, next_at: float) -> None:
         """Apply new settings. The status is kept until the next result; that probe starts no later than ``next_at``."""

@@ -423,7 +423,7 @@ class PoolMachine:
                 health.other_writer = old.other_writer if server.backup_block else None
                 health.is_last_node = old.is_last_node and health.is_desynced
                 if _may_fail_open(health):
-                    keep = old.up and service.max_unavailable > 0  # provisional: ``_remove_kept`` below applies the limit
+                    keep = old.up and service.max_unavailable > 0  # provisional: ``_remove_fail_open`` below applies the limit
                     health.fail_open_since = old.fail_open_since or (now if keep else None)
             effects += self._reload_server(old, health, now)
             self.servers[server.endpoint] = health
@@ -446,7 +446,7 @@ class PoolMachine:
         return up[0].server.endpoint if len(up) == 1 and up[0].recent_checks.endswith("+") else None
 
     def _reload_server(self, previous: ServerHealth | None, health: ServerHealth, now: float) -> list[Effect]:
-        """Carry a server's state over a reload, and report its changes. ``before`` is ``None`` for a new server."""
+        """Carry a server's state over a reload, and report its changes. ``previous`` is ``None`` for a new server."""
         server = health.server
         if previous is None:
             health.begin_state(now)

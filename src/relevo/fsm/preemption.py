@@ -21,8 +21,6 @@ from __future__ import annotations
 
 import enum
 
-import msgspec
-
 from relevo.model import VrrpInstance
 from relevo.model.vrrp import DEFAULT_SYNC_WAIT_S, PRIORITY_LAST_RESORT
 
@@ -41,13 +39,6 @@ class PreemptionWait(enum.StrEnum):
     ADDRESS_PROVIDER = "address_provider"
     OUTDATED_CONFIGURATION = "outdated_configuration"
     CANNOT_FORWARD = "cannot_forward"
-
-
-class PreemptionDecision(msgspec.Struct, frozen=True):
-    """``waiting`` is ``None`` if the backup may preempt; ``message`` is a log line, empty if nothing changed."""
-
-    waiting: PreemptionWait | None
-    message: str = ""
 
 
 class Preemption:
@@ -70,7 +61,7 @@ class Preemption:
         self.refused_tracker = ""
         self._master = ""
         self._highest_priority = 0  # that this master has advertised
-        self.waiting: PreemptionWait | None = None
+        self.waiting: PreemptionWait | None = None  # ``None`` if the backup may preempt
         self.lower_since: float | None = None  # when ``preempt_delay`` began
         self._sync_since: float | None = None  # when the wait for connection sync began
 
@@ -91,14 +82,12 @@ class Preemption:
             self._master = master
             self._highest_priority = priority
 
-    def evaluate(self, master: str, priority: int, now: float) -> PreemptionDecision:
-        """Decide how to react to an advert of lower ``priority`` from ``master``."""
+    def evaluate(self, master: str, priority: int, now: float) -> str:
+        """Update ``waiting`` for an advert of lower ``priority`` from ``master``; return a log line if it has a new reason."""
         self.record_priority(master, priority)
         before = self.waiting
         self.waiting = self._wait_reason(priority, now)
-        if self.waiting is None or self.waiting is before:
-            return PreemptionDecision(self.waiting)
-        return PreemptionDecision(self.waiting, self._message(self.waiting, master))
+        return "" if self.waiting is before else self._message(master)
 
     def _wait_reason(self, priority: int, now: float) -> PreemptionWait | None:
         if not (self.instance.preempt or (self.instance.preempt_failing_master and priority == PRIORITY_LAST_RESORT)):
@@ -145,9 +134,9 @@ class Preemption:
             self._sync_since = now
         return now < self._sync_since + self._sync_limit_s
 
-    def _message(self, waiting: PreemptionWait, master: str) -> str:
+    def _message(self, master: str) -> str:
         name, instance = self.instance.name, self.instance
-        match waiting:
+        match self.waiting:
             case PreemptionWait.DATA_PLANE:
                 return f"({name}) Waiting for the data plane before preempting {master}"
             case PreemptionWait.CONNECTIONS:

@@ -80,10 +80,6 @@ class SyncGroupMachine:
         assert self.state in rule.targets
         return effects
 
-    def set_members(self, members: tuple[str, ...]) -> None:
-        """Set the members after a reload. The caller calls ``align_members`` once they are reconfigured."""
-        self.members = members
-
     def align_members(self, masters: Iterable[str]) -> list[Effect]:
         """Bring the members into one state after a reload; ``masters`` are the instances that are master now.
 

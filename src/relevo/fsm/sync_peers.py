@@ -219,7 +219,7 @@ class SyncPeers:
         numbers = peer.batches.to_request(now)
         return [self._send(RetransmitRequest(peer.session, numbers))] if numbers else []
 
-    def _step(self, peer: Peer, symbol: Symbol, body: Body | None, now: float) -> list[Effect]:
+    def _step(self, peer: Peer, symbol: Symbol, body: Body, now: float) -> list[Effect]:
         rule = find_rule(self.TRANSITIONS, peer.state, symbol, peer.source)
         effects = rule.action(self, peer, body, now)
         assert peer.state in rule.targets, f"{symbol} led to {peer.state}"
@@ -262,7 +262,8 @@ class SyncPeers:
         return [self._hello()]
 
     def _request_resync(self, peer: Peer, now: float) -> list[Effect]:
-        peer.reset()  # the resync brings everything that is missing, so counting starts again
+        peer.batches = BatchTracker(peer.batches.sent)  # the resync brings everything that is missing, so counting starts again
+        peer.resync_last = None
         peer.requested_at, peer.requests = now, peer.requests + 1
         return [self._send(ResyncRequest(peer.session))]
 
@@ -417,7 +418,6 @@ class Peer(msgspec.Struct):
     """The source address of its last message."""
     received_at: float
     state: State = UNVERIFIED
-    """Whether its hellos announce support for ``RetransmitRequest``."""
     behind: bool = False
     """Whether its last hello announced connections that it has not sent yet."""
     busy: bool = False
@@ -451,11 +451,6 @@ class Peer(msgspec.Struct):
             return False
         self.replay_bits |= bit
         return True
-
-    def reset(self) -> None:
-        """Forget which batches were received."""
-        self.batches = BatchTracker(self.batches.sent)
-        self.resync_last = self.requested_at = None
 
     @property
     def reported_state(self) -> State:

@@ -17,8 +17,6 @@ import enum
 from collections.abc import Callable
 from typing import ClassVar, Final
 
-import msgspec
-
 from relevo.fsm.base import Rule, Table, find_rule
 from relevo.fsm.evidence import SLOW_RESPONSE_S, TOLERATED_S, Evidence
 from relevo.model.reason import Reason
@@ -36,13 +34,6 @@ class State(enum.StrEnum):
 class Symbol(enum.StrEnum):
     PASSED = "passed"
     FAILED = "failed"
-
-
-class ScriptStatus(msgspec.Struct, frozen=True):
-    """The script went up or down; ``reason`` is empty after a success."""
-
-    up: bool
-    reason: Reason | str
 
 
 TIMER_SLACK_S: Final = 0.01
@@ -122,8 +113,8 @@ class ScriptMachine:
         """End a run that has no result."""
         self.running = False
 
-    def receive(self, reason: Reason | str, now: float, evidence: Evidence = Evidence.PROOF) -> ScriptStatus | None:
-        """Process the result of a run; ``reason`` is the failure, or empty on success. Return the new status if it changed."""
+    def receive(self, reason: Reason | str, now: float, evidence: Evidence = Evidence.PROOF) -> bool:
+        """Process the result of a run; ``reason`` is the failure, or empty on success. Return whether the status changed."""
         self.running = False
         self.last_at = now
         self.reason = reason
@@ -132,20 +123,24 @@ class ScriptMachine:
         self.evidence = evidence if reason else None
         symbol = Symbol.FAILED if reason else Symbol.PASSED
         rule = find_rule(self.TRANSITIONS, self.state, symbol, self.script.name)
-        status = rule.action(self, symbol)
+        previous = self.state
+        rule.action(self)
         assert self.state in rule.targets
         self._use_thresholds = True
-        return status
+        return self.state is not previous
 
-    def _stay(self, symbol: Symbol) -> None:
+    def _stay(self) -> None:
         self._streak = 0
 
-    def _count(self, symbol: Symbol) -> ScriptStatus | None:
+    def _count_failure(self) -> None:
         self._streak += 1
-        is_confirmed = self._has_fallen() if symbol is Symbol.FAILED else self._streak >= self.script.rise
-        if self._use_thresholds and not is_confirmed:
-            return None
-        return self._go_down(symbol) if symbol is Symbol.FAILED else self._go_up(symbol)
+        if not self._use_thresholds or self._has_fallen():
+            self._go_down()
+
+    def _count_success(self) -> None:
+        self._streak += 1
+        if not self._use_thresholds or self._streak >= self.script.rise:
+            self._go_up()
 
     def _has_fallen(self) -> bool:
         if self.evidence is Evidence.PROOF or not self.script.tolerates_suspicion:
@@ -157,19 +152,17 @@ class ScriptMachine:
         failed_at = self.last_at + TIMER_SLACK_S if self.evidence is Evidence.TIMEOUT else self.started_at
         return failed_at - self.failing_since >= self.suspicion_s
 
-    def _go_up(self, symbol: Symbol) -> ScriptStatus:
+    def _go_up(self) -> None:
         self.state, self._streak = UP, 0
-        return ScriptStatus(up=True, reason="")
 
-    def _go_down(self, symbol: Symbol) -> ScriptStatus:
+    def _go_down(self) -> None:
         self.state, self._streak = DOWN, 0
-        return ScriptStatus(up=False, reason=self.reason)
 
-    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[ScriptMachine, Symbol], ScriptStatus | None]]] = {
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[ScriptMachine], None]]] = {
         (UNKNOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
         (UNKNOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),
         (UP, Symbol.PASSED): Rule(_stay, (UP,)),
-        (UP, Symbol.FAILED): Rule(_count, (UP, DOWN)),
-        (DOWN, Symbol.PASSED): Rule(_count, (UP, DOWN)),
+        (UP, Symbol.FAILED): Rule(_count_failure, (UP, DOWN)),
+        (DOWN, Symbol.PASSED): Rule(_count_success, (UP, DOWN)),
         (DOWN, Symbol.FAILED): Rule(_stay, (DOWN,)),
     }

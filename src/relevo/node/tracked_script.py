@@ -181,16 +181,16 @@ class TrackedScript:
         machine = self.machine
         self.run, self._is_late = None, False
         previous_evidence = machine.evidence
-        status = machine.receive(reason, now, evidence)
+        has_changed = machine.receive(reason, now, evidence)
         if machine.up:
             self._failure = None
-        elif reason and (status is not None or machine.evidence is not previous_evidence):
+        elif reason and (has_changed or machine.evidence is not previous_evidence):
             self._failure = self._describe_failure(now)
         self._is_hung &= machine.evidence is Evidence.TIMEOUT
         self._is_unknown = self._is_role_unknown()
         effects = self._set_not_run("")
-        if status is not None:
-            effects += self._log_status(status.reason)
+        if has_changed:
+            effects += self._log_status(reason)
         if self._is_replaced and machine.up is (not reason):
             self._is_replaced = False
             self.observation = None  # report it again: the VRRP process may have forgotten the status of the previous command

@@ -35,7 +35,7 @@ from relevo.node.tracked_script import Effect as ScriptEffect
 from relevo.node.tracked_script import TrackedScript
 from relevo.node.vip_checks import VipChecks
 from relevo.node.vrrp.inputs import Observation
-from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers, tracked_services
+from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers
 
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31
@@ -72,7 +72,7 @@ class Trackers:
         self.processes: dict[str, ProcessMachine] = {}
         self._observed: dict[SourceKey, Observation] = {}  # of all trackers but ``scripts``
         self._missing_files: set[str] = set()
-        self._services: frozenset[str] = frozenset()
+        self._declared: frozenset[SourceKey] = frozenset()
         self._files: tuple[TrackFile, ...] = ()
         self._unusable: dict[str, str] = {}  # why a declared script is not among ``scripts``
         self._ignored: set[str] = set()  # the subjects of the problems about ignored lines
@@ -101,12 +101,11 @@ class Trackers:
         if self._files != declared.files:
             self._files = declared.files
             effects.append(WatchFiles(declared.files))
-        self._services = tracked_services(configuration)
-        sources = declared_trackers(configuration)
-        self._observed = {key: value for key, value in self._observed.items() if key in sources}
+        self._declared = declared_trackers(configuration)
+        self._observed = {key: value for key, value in self._observed.items() if key in self._declared}
         self._instances = configuration.vrrp_instances
-        effects += [self._hidden_problem(key, reason if key in sources else "") for key, reason in self._hidden.items()]
-        self._hidden = {key: reason for key, reason in self._hidden.items() if key in sources}
+        effects += [self._hidden_problem(key, reason if key in self._declared else "") for key, reason in self._hidden.items()]
+        self._hidden = {key: reason for key, reason in self._hidden.items() if key in self._declared}
         return effects
 
     def _report_ignored(self, configuration: Configuration) -> list[Effect]:
@@ -263,7 +262,7 @@ class Trackers:
 
     def service_changed(self, name: str, up: bool) -> list[Effect]:
         """Process the quorum state of a virtual server; an untracked one is ignored."""
-        return self._observe(TrackerKind.VIRTUAL_SERVER, name, up) if name in self._services else []
+        return self._observe(TrackerKind.VIRTUAL_SERVER, name, up) if (TrackerKind.VIRTUAL_SERVER, name) in self._declared else []
 
     def session_changed(self, name: str, up: bool) -> None:
         """Keep the state of a BFD session, which runs in the VRRP process, for the replacement of that process."""

@@ -55,9 +55,8 @@ def test_cancelled_timers_do_not_fire_and_cancelling_an_unset_one_is_allowed():
     timers.set("b", 2.0)
     timers.cancel("a", "never set")
     assert timers.deadline() == 2.0
-    clone = timers.copy()
     timers.clear()
-    assert (timers.pop_due(100.0), clone.pop_due(100.0)) == (None, "b")
+    assert timers.pop_due(100.0) is None
 
 
 def test_next_update_is_the_earliest_time_that_has_not_passed():

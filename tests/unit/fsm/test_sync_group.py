@@ -43,7 +43,7 @@ def fault():
 
 
 def change(machine, members, masters):
-    machine.set_members(members)
+    machine.members = members
     return machine.align_members(masters)
 
 

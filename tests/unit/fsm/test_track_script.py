@@ -1,4 +1,4 @@
-from relevo.fsm.track_script import ScriptMachine, ScriptStatus, State, Symbol
+from relevo.fsm.track_script import ScriptMachine, State, Symbol
 from relevo.model import Script, VrrpScript
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 
@@ -21,11 +21,14 @@ def after(*results, **changes):
     return machine
 
 
+def status_after(machine, result, now):
+    """Return the new status; ``None`` if there is no change."""
+    return machine.up if machine.receive(result, now) else None
+
+
 def statuses(*results, **changes):
-    """Return the status reported for each result; ``None`` where there is no change."""
     machine = new_machine(**changes)
-    found = [machine.receive(result, 0.0) for result in results]
-    return [None if status is None else status.up for status in found]
+    return [status_after(machine, result, 0.0) for result in results]
 
 
 def test_transition_table_is_consistent():
@@ -41,8 +44,8 @@ def test_every_transition_is_exercised(monkeypatch):
 
 def test_first_result_applies_immediately():
     assert new_machine().up is None
-    assert new_machine().receive(GOOD, 1.0) == ScriptStatus(True, "")
-    assert new_machine().receive(BAD, 1.0) == ScriptStatus(False, BAD)
+    assert status_after(new_machine(), GOOD, 1.0) is True
+    assert status_after(new_machine(), BAD, 1.0) is False
 
 
 def test_status_changes_after_rise_successes_or_fall_failures():
@@ -77,8 +80,8 @@ def test_runs_start_every_interval_and_never_overlap():
 def test_changed_settings_keep_status():
     machine = after(GOOD)
     machine.reconfigure(script(fall=2), 3.0)
-    assert (machine.up, machine.receive(BAD, 3.0)) == (True, None)
-    assert machine.receive(BAD, 3.0) == ScriptStatus(False, BAD)
+    assert (machine.up, status_after(machine, BAD, 3.0)) == (True, None)
+    assert status_after(machine, BAD, 3.0) is False
 
 
 def test_reload_runs_command_immediately():
@@ -94,10 +97,10 @@ def test_changed_command_runs_immediately_and_first_success_applies():
     machine.start(0.0)
     machine.reconfigure(script(interval_s=60.0, script=Script(("/bin/other",))), 10.0)
     assert (machine.deadline(), machine.up) == (10.0, False)
-    assert machine.receive(GOOD, 10.1) == ScriptStatus(True, "")
+    assert status_after(machine, GOOD, 10.1) is True
 
 
 def test_changed_command_needs_fall_failures_of_its_own():
     machine = after(GOOD, BAD, fall=2)
     machine.reconfigure(script(fall=2, script=Script(("/bin/other",))), 10.0)
-    assert [machine.receive(BAD, 10.1), machine.receive(BAD, 11.1)] == [None, ScriptStatus(False, BAD)]
+    assert [status_after(machine, BAD, now) for now in (10.1, 11.1)] == [None, False]

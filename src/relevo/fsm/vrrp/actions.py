@@ -367,13 +367,16 @@ class Actions:
     def consider_preemption(self, received: AdvertReceived, now: float) -> list[Effect]:
         """On an advert of lower priority: preempt its sender, unless ``Preemption`` gives a reason to wait."""
         has_awaited_checks = self.preemption.waiting is PreemptionWait.CHECKS
-        decision = self.preemption.evaluate(received.source, received.advert.priority, now)
+        line = self.preemption.evaluate(received.source, received.advert.priority, now)
         due = self._postponed_preemption_at or self._master_down_at
-        if decision.waiting is not None:
+        if self.preemption.waiting is not None:
             self._preempt_reason = None
-            effects: list[Effect] = [Log(decision.message)] if decision.message else []
+            effects: list[Effect] = [Log(line)] if line else []
             effects += self._stay_backup(received, now)
-            if decision.waiting in (PreemptionWait.TRACKER, PreemptionWait.CHECKS):  # a result must not start the wait again
+            if self.preemption.waiting in (
+                PreemptionWait.TRACKER,
+                PreemptionWait.CHECKS,
+            ):  # a result must not start the wait again
                 self._postponed_preemption_at = due
             return effects
         # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.

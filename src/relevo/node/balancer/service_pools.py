@@ -511,9 +511,6 @@ class Services:
 
     # -- log lines, in keepalived's wording --------------------------------------------------------------------
 
-    def _label(self, service: str) -> str:
-        return self.pools[service].service.label
-
     def _server_name(self, runner: CheckRunner) -> str:
         return runner.server.endpoint.formatted(self.pools[runner.key.service].service.protocol)
 
@@ -531,7 +528,7 @@ class Services:
         lines: list[Effect] = [ProblemLog(f"{attempt} to {server} failed ({reason}).", kind=Kind.SERVERS_DOWN)]
         if retry := runner.machine.timing.retry:
             tries = f"{retry} {'retry' if retry == 1 else 'retries'}"
-            text = f"Check on service {server} for VS {self._label(runner.key.service)} failed after {tries}."
+            text = f"Check on service {server} for VS {pool.service.label} failed after {tries}."
             lines.append(ProblemLog(text, kind=Kind.SERVERS_DOWN))
         return lines
 

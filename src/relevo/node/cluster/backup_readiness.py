@@ -119,7 +119,7 @@ def _configured(snapshot: Snapshot) -> bytes:
 
 def _filter_bits(name: str) -> int:
     """Return the two bits that represent a name in ``Readiness.configured``."""
-    first, second = divmod(zlib.crc32(name.encode(errors="replace")), 1 << 16)
+    first, second = divmod(_digest_of_title(name), 1 << 16)
     return 1 << first % (8 * FILTER_BYTES) | 1 << second % (8 * FILTER_BYTES)
 
 

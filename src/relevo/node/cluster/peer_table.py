@@ -1,7 +1,7 @@
 """The peer table: one row for each peer address. Only this table reports a peer as up or down.
 
     peer                  is down after                          is up again after
-    in ``directors``      ``UNREACHABLE_S`` without a hello           a hello
+    in ``directors``      ``UNREACHABLE_S`` without a hello      a hello
     other unicast peer    ``REPORT_AFTER_S`` of advert errors    an advert from it, or ``QUIET_S`` without an error
 
 A backup sends no adverts, so without hellos a master detects its absence only from errors. A host without a VRRP daemon responds

@@ -111,12 +111,12 @@ class ArpProber:
         if is_neighbour or address.startswith("fe80:"):
             return True
         # The subnet of a VIP does not count, because only the master has it.
-        own = (each for each in self._context.network.addresses_on(link.index) if each.address not in self._context.vips())
+        own = (each for each in self._context.network.addresses_on(link.index) if each.address not in self._context.vips)
         return any(_shares_subnet(address, each.address, each.prefix_length) for each in own)
 
     def _source(self, index: int) -> str:
         """Return the IPv4 source of requests on a link. A request from a VIP would announce that this node has the VIP."""
-        vips = self._context.vips()
+        vips = self._context.vips
         return next((own for own in self._context.network.source_addresses(index) if ":" not in own and own not in vips), "")
 
     def receive(self, claim: AddressClaimed, now: float) -> list[Effect]:

@@ -31,9 +31,7 @@ class AdvertCodec:
         """Whether the source address of adverts is a VIP or is not on this host, so that another node may send from it too."""
         self._machine = machine
         self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master repeats the same advert
-        self._last: tuple[bytes, Envelope, Advert, VrrpState] | None = (
-            None  # the last accepted advert, and the state at that time
-        )
+        self._last: tuple[bytes, Envelope, Advert, VrrpState] | None = None  # the last accepted advert, and the state then
         self._sequence = 0  # the last AH sequence number sent or received: a new master continues from its predecessor's
         self._identification = 0  # in the IP header of the last packet with AH
         self._trailer = b""  # the signature of the advert that is being sent

@@ -188,7 +188,7 @@ class PacketReceiver:
             return []
         effects: list[Effect] = []
         # Exclude VIPs: an address owner sends from one, and an interim master for the owner is not a clone.
-        own_addresses = {router.local_source for router in context.routers.values()} - context.vips()
+        own_addresses = {router.local_source for router in context.routers.values()} - context.vips
         if claim.address in own_addresses:
             effects += self.conflicts.record_claim(Kind.ADDRESS_CONFLICT, claim.address, claim, now)
         for router in context.routers.values():

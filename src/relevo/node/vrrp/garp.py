@@ -170,7 +170,7 @@ class GarpScheduler:
         """Drop the announcements of routers that have left the state that caused them, and those of removed VIPs."""
         self._queued = [burst for burst in self._queued if self._is_in_state(burst)]
         heapify(self._queued)  # removing entries breaks the heap invariant
-        vips = self._context.vips()
+        vips = self._context.vips
         for backlog in self._backlogs.values():
             backlog.retain(lambda each: self._is_in_state(each) and (each.is_source or each.address in vips))
 

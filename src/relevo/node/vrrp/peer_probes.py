@@ -61,8 +61,8 @@ class PeerProbes:
         hosts = self._previous | {host for host in unicast if host[1] not in directors and self._prober.can_probe(*host)}
         if Extension.PEER_PROBES not in context.extensions:
             hosts = set()
-        vips = context.vips() if hosts else ()  # an address owner's address is on this node now
-        self._probes.set_hosts(sorted(host for host in hosts if host[1] not in vips), now)
+        # An address owner's address is on this node now.
+        self._probes.set_hosts(sorted(host for host in hosts if host[1] not in context.vips), now)
         down = [address for address in directors if address in context.peers.rows and context.peers.rows[address].down]
         masters = (router for router in context.routers.values() if router.machine.has_addresses)
         lost = {host for router in masters for address in down if (host := self._host_of(router, address))} if down else set()

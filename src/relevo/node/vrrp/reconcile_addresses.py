@@ -205,8 +205,7 @@ def expected_after(network: NetworkState, operation: Operation) -> NetworkState:
 
 def virtual_addresses(instance: VrrpInstance) -> tuple[VirtualAddress, ...]:
     """Return all VIPs of an instance, except loopback addresses."""
-    addresses = (*instance.addresses, *instance.excluded_addresses)
-    return tuple(address for address in addresses if not is_loopback_address(address.address))
+    return tuple(address for address in instance.all_addresses if not is_loopback_address(address.address))
 
 
 def resolve(address: VirtualAddress, instance: VrrpInstance, network: NetworkState) -> InterfaceAddress | None:

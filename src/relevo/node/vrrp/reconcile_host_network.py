@@ -91,7 +91,7 @@ class NetworkReconciler:
         context.addresses.observe(previous, network, now)
         context.links.observe(network)
         self._routes.observe(previous, network, has_lost_vips=bool(context.addresses.lost))
-        virtual = context.vips()
+        virtual = context.vips
         # VIPs change with each takeover, and are irrelevant to a socket that could not be opened.
         if previous.links != network.links or own_addresses(previous, virtual) != own_addresses(network, virtual):
             for router in context.routers.values():

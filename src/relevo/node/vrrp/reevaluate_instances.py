@@ -37,7 +37,7 @@ class InstanceEvaluator:
     def reconcile_sockets(self) -> list[Effect]:
         """Open and close sockets, so that each router has the one that it needs now."""
         context = self._context
-        network, virtual = with_static_last(context.network, context.configuration.static), context.vips()
+        network, virtual = with_static_last(context.network, context.configuration.static), context.vips
         effects: list[Effect] = []
         for router in context.routers.values():
             # It has failed: do not retry immediately.
@@ -50,7 +50,7 @@ class InstanceEvaluator:
     def evaluate(self, now: float) -> list[Effect]:
         """Update the FAULT state of every group, and the faults and priority of every router; start those that are ready."""
         context = self._context
-        network, virtual = with_static_last(context.network, context.configuration.static), context.vips()
+        network, virtual = with_static_last(context.network, context.configuration.static), context.vips
         states = {
             name: router.evaluate(network, virtual, context.tracker_values, context.links, context.faults.get(name, ()))
             for name, router in context.routers.items()

@@ -45,6 +45,7 @@ class VrrpContext:
 
     def __init__(self, network: NetworkState, tracker_values: TrackerValues, placed: Iterable[AddressKey]) -> None:
         self.configuration = Configuration()
+        self.vips: frozenset[str] = frozenset()
         self.extensions: frozenset[Extension] = frozenset()
         """The extensions of the engine that the configuration allows."""
         self.pace = ArpPace()
@@ -65,13 +66,12 @@ class VrrpContext:
         An advert usually changes none of that, and a node with a thousand routers receives thousands per second. This flag avoids
         re-evaluating every router after each one.
         """
-        self._vips: frozenset[str] = frozenset()  # cached, with the configuration that has them
-        self._vips_of = self.configuration
         self._warned: dict[tuple[str, str], str] = {}
         self._throttled_until: dict[tuple[Kind, str], float] = {}  # until when a problem need not be raised again
 
     def configure(self, configuration: Configuration) -> None:
         self.configuration = configuration
+        self.vips = configuration.virtual_addresses()
         extensions = {extension for extension in _EXTENSIONS if extension.is_allowed(configuration)}
         if Extension.PLANE_FAILOVER.is_switched_on(configuration):  # a recording does not contain the virtual servers
             extensions.add(Extension.PLANE_FAILOVER)
@@ -90,13 +90,6 @@ class VrrpContext:
         return [
             status for peer in self.peers.heartbeats() if peer.is_alive for status in peer.statuses if status.router == number
         ]
-
-    def vips(self) -> frozenset[str]:
-        if self._vips_of is not self.configuration:
-            instances = self.configuration.vrrp_instances
-            self._vips = frozenset(virtual.address for instance in instances for virtual in instance.all_addresses)
-            self._vips_of = self.configuration
-        return self._vips
 
     def warn_once(self, key: tuple[str, str], text: str, kind: IncidentKind) -> list[Effect]:
         """Return an incident, unless the last one of this ``key`` had the same text."""
@@ -119,5 +112,4 @@ class VrrpContext:
 
 def addresses_of(routers: Iterable[Router]) -> frozenset[str]:
     """Return the VIPs of these routers, including those that adverts do not list."""
-    instances = (router.instance for router in routers)
-    return frozenset(virtual.address for instance in instances for virtual in (*instance.addresses, *instance.excluded_addresses))
+    return frozenset(virtual.address for router in routers for virtual in router.instance.all_addresses)

@@ -27,7 +27,7 @@ class SyncGroups:
         for group in declared:
             members = tuple(name for name in group.members if name in routers)
             machine = self.machines[group.name] = previous.get(group.name) or SyncGroupMachine(group.name, members)
-            machine.set_members(members)
+            machine.members = members
             self.by_member.update(dict.fromkeys(members, machine))
         return [machine for name, machine in previous.items() if name not in self.machines]
 

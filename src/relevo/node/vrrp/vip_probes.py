@@ -128,7 +128,7 @@ class VipProbes:
             self._context.needs_reconcile = True  # for ``control_addresses``
 
     def _add_claimant(self, claim: AddressClaimed, source: str, now: float) -> _Claimant:
-        vips, vip = self._context.vips(), ip_address(claim.address)
+        vips, vip = self._context.vips, ip_address(claim.address)
         nearest = (str(type(vip)(int(vip) ^ bits)) for bits in itertools.count(1))
         adjacent = itertools.islice((address for address in nearest if address not in vips), 2)
         is_usable = source and source not in vips and (":" in source) is (":" in claim.address)

@@ -169,9 +169,8 @@ class VirtualRouters:
                 router.socket_backoff.record_failure(f"{reason} ({hint})" if hint else reason, now)
             case inputs.SendFailed(destination=destination, reason=reason):
                 router.record_send_failure(destination, reason, now)
-                if (
-                    router.machine.state is VrrpState.MASTER
-                ):  # not for a backup's final advert: its virtual link is down on purpose
+                # Not for a backup's final advert: its virtual link is down on purpose.
+                if router.machine.state is VrrpState.MASTER:
                     effects = self._report_send_failure(router, destination, reason, now)
         self.arm(router)
         return effects

@@ -95,7 +95,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(services.table_only, "quorum hysteresis failover_threshold"),
         "single_writer": always(Impact.NOT_KNOWN, ReasonKind.WRITER_RULE),
         **_all(services.default_forwarding, "forwarding tunnel"),
-        "delay_loop_s": services.inherited,
+        "delay_loop_s": checks.covered_by_trial,  # the checks inherit it
         "flood_protection": access,
         **_all(no_impact, "display_name smtp_alert passive_check reset_connections"),
         "port_ranges": services.derived,

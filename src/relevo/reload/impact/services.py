@@ -71,11 +71,6 @@ def default_forwarding(change: Change, context: ReloadContext) -> list[Consequen
     return _requirements(change, service.forwarding, context) if inherits else []
 
 
-def inherited(_: Change, __: ReloadContext) -> list[Consequence]:
-    """Yield nothing for a setting that checks inherit: their trial runs cover it."""
-    return []
-
-
 def derived(_: Change, __: ReloadContext) -> list[Consequence]:
     """Yield nothing for a field that only summarises another one."""
     return []

@@ -29,11 +29,16 @@ def preemption(settings, service=SERVICE):
     return Preemption(instance("", service, above=f"global_defs {{\nlvs_sync_daemon eth0 VI\n{settings}\n}}\n"))
 
 
+def waiting(backup, priority, now):
+    backup.evaluate("10.0.0.2", priority, now)
+    return backup.waiting
+
+
 def test_backup_with_a_sync_key_waits_for_the_connections_of_a_working_master_only():
     backup = preemption("lvs_sync_key file:/etc/key")
-    assert [backup.evaluate("10.0.0.2", 90, now).waiting for now in (0, 59, 60)] == [*2 * [PreemptionWait.CONNECTIONS], None]
+    assert [waiting(backup, 90, now) for now in (0, 59, 60)] == [*2 * [PreemptionWait.CONNECTIONS], None]
     backup.reset()
-    assert [backup.evaluate("10.0.0.2", priority, 70).waiting for priority in (90, 80)] == [PreemptionWait.CONNECTIONS, None]
+    assert [waiting(backup, priority, 70) for priority in (90, 80)] == [PreemptionWait.CONNECTIONS, None]
 
 
 @pytest.mark.parametrize(
@@ -41,4 +46,4 @@ def test_backup_with_a_sync_key_waits_for_the_connections_of_a_working_master_on
     [("", SERVICE), ("lvs_sync_key file:/etc/key", ""), ("lvs_sync_key file:/k\ndata_plane proxy", SERVICE)],
 )
 def test_backup_that_cannot_become_synced_does_not_wait(settings, service):
-    assert preemption(settings, service).evaluate("10.0.0.2", 90, 0).waiting is None
+    assert waiting(preemption(settings, service), 90, 0) is None

@@ -20,7 +20,7 @@ def results(host, seconds):
     effects = []
     host.listener = effects.append
     wait(host, seconds)
-    probed = {effect.address for effect in effects if isinstance(effect, ProbeAddress)} - host.engine.context.vips()
+    probed = {effect.address for effect in effects if isinstance(effect, ProbeAddress)} - host.engine.context.vips
     return probed, {effect for effect in effects if isinstance(effect, HostProbed)}
 
 

@@ -150,7 +150,7 @@ class Checks:
     def copy(self) -> Checks:
         """Return a copy for ``relevo plan``: it can be reconfigured without affecting this one, and has nothing scheduled."""
         clone = copy(self)
-        clone.runners = {key: replace(runner, machine=runner.machine.copy()) for key, runner in self.runners.items()}
+        clone.runners = {key: replace(runner, machine=copy(runner.machine)) for key, runner in self.runners.items()}
         clone._slots, clone._next = {}, []
         clone.tracker_values = dict(self.tracker_values)
         return clone
@@ -312,6 +312,8 @@ class Checks:
                         cancelled.append(key)
                     self.runners[key].machine.repeats_local_failures = repeats_early
                     self.runners[key].single_writer = service.single_writer
+                    if isinstance(check, TrackerCheck):
+                        self._by_source.setdefault(check.source, []).append(self.runners[key])
         removed = [key for key, runner in previous.items() if key not in self.runners and runner.running]
         self._assign_leaders(now, added=self.runners.keys() - previous.keys())
         return [*removed, *cancelled]
@@ -321,8 +323,6 @@ class Checks:
         self.runners[runner.key] = runner
         runner.server = server
         if runner.check == check:
-            if isinstance(check, TrackerCheck):
-                self._by_source.setdefault(check.source, []).append(runner)
             return False
         if runner.check.target != check.target:
             runner.run_id = ""
@@ -337,7 +337,6 @@ class Checks:
         if not isinstance(runner.check, TrackerCheck):
             self._schedule(runner)
             return
-        self._by_source.setdefault(runner.check.source, []).append(runner)
         number = self.tracker_values.get(runner.check.source)
         if number is not None:
             result = tracker_result(runner.check, number)
@@ -432,7 +431,7 @@ class Checks:
         The pool reads the state only of a new check; for an existing one it needs the status change that a result causes.
         """
         if is_new and runner.machine.is_unproven:
-            runner.machine, runner.weight, runner.has_result = leader.machine.copy(), leader.weight, True
+            runner.machine, runner.weight, runner.has_result = copy(leader.machine), leader.weight, True
             runner.duration_s = leader.duration_s
             return
         due = runner.machine.deadline()

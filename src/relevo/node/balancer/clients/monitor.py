@@ -16,6 +16,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from relevo.backoff import next_delay
 from relevo.fsm import check as checking
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Protocol, ServiceKey
@@ -244,8 +245,7 @@ class ClientMonitor:
             return []
         if not all(tcp[key].needs_diagnosis for key in due):
             self._sampled_idle_at = now
-            pause_s = 2 * self._idle_pause_s if self._idle_pause_s else REPEAT_S
-            self._idle_pause_s = min(pause_s, MAX_IDLE_PAUSE_S)
+            self._idle_pause_s = next_delay(self._idle_pause_s, MAX_IDLE_PAUSE_S, REPEAT_S)
         targets: list[PathTarget] = []
         for key in due:
             pool = self._services.pool_of(key)

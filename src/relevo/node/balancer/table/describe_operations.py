@@ -23,6 +23,7 @@ from relevo.model.service_table import (
     ServiceState,
 )
 from relevo.model.subject import Subject, SubjectKind
+from relevo.node.balancer.problem_subjects import subject_of
 from relevo.schedulers.remap_estimate import moved_share
 
 MIN_MOVED_SHARE: Final = 0.0005
@@ -46,16 +47,11 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
             case EditService(service=service):
                 settings = changed_settings(observed[service.key].service, service)
                 yield Step(StepAction.EDIT_SERVICE, str(service.key), settings, subject=_subject(service.key))
-            case DeleteService(key=key, successors=successors) if successors:
-                broken = sum(
-                    _connections(state) for state in observed[key].servers if not _is_inherited(state.server, operation, after)
-                )
-                yield Step(
-                    StepAction.DELETE_SERVICE, str(key), f"replaced by {successors[0]}", _breaks(broken), subject=_subject(key)
-                )
-            case DeleteService(key=key):
-                broken = sum(map(_connections, observed[key].servers))
-                yield Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken), subject=_subject(key))
+            case DeleteService(key=key, successors=successors):
+                ended = (state for state in observed[key].servers if not _is_inherited(state.server, operation, after))
+                broken = sum(map(_connections, ended))
+                detail = f"replaced by {successors[0]}" if successors else ""
+                yield Step(StepAction.DELETE_SERVICE, str(key), detail, _breaks(broken), subject=_subject(key))
             case AddServer(key=key, server=server):
                 yield Step(
                     StepAction.ADD_SERVER,
@@ -78,7 +74,7 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
 
 
 def _subject(key: ServiceKey, server: Endpoint | None = None) -> Subject:
-    service = f"mark {key.mark}" if key.mark else str(key)
+    service = subject_of(key)
     return Subject(SubjectKind.SERVICE, service) if server is None else Subject(SubjectKind.SERVER, str(server), service)
 
 

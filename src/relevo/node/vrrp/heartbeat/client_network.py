@@ -96,7 +96,7 @@ class ClientNetwork:
         return self._monitor_witnesses(now)
 
     def _schedule_announcements(self, partitioned: list[PeerInstance], now: float) -> None:
-        vips, previous = self._context.vips(), self._own_hosts
+        vips, previous = self._context.vips, self._own_hosts
         masters = (other.router for other in partitioned if other.router.machine.has_addresses and self.is_probed(other))
         own = (each for each in masters if each.local_source not in vips or each.instance.priority == PRIORITY_OWNER)
         self._own_hosts = list(dict.fromkeys((each.instance.interface, each.local_source) for each in own if each.local_source))
@@ -163,7 +163,7 @@ class ClientNetwork:
         """Omit the cluster's own addresses: a reply from one of them does not show that clients are reachable."""
         context = self._context
         sources = (status.source for peer in context.peers.heartbeats() for status in peer.statuses)
-        cluster = context.vips().union(context.configuration.directors.addresses, sources)
+        cluster = context.vips.union(context.configuration.directors.addresses, sources)
         hosts = ((interface, address) for address in addresses if address not in cluster)
         return [host for host in hosts if self._prober.can_probe(*host, is_neighbour=True)]
 
