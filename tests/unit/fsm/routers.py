@@ -3,7 +3,7 @@
 from relevo.fsm.events import Log
 from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.vrrp.machine import VrrpMachine
-from relevo.fsm.vrrp.states_and_inputs import AdvertReceived, BeginFailover, SetFaults, Start, Stop
+from relevo.fsm.vrrp.states_and_inputs import AdvertReceived, BeginFailover, SendAdvert, SetFaults, Start, Stop
 from relevo.model import GarpPolicy, VirtualAddress, VrrpInstance
 from relevo.model.vrrp_state import VrrpState
 from relevo.wire.vrrp import Advert
@@ -81,3 +81,7 @@ def actions(effects):
 
 def logs(effects):
     return [effect.text for effect in effects if isinstance(effect, Log)]
+
+
+def priorities(effects):
+    return [effect.priority for effect in effects if isinstance(effect, SendAdvert)]

@@ -16,7 +16,7 @@ from relevo.fsm.alert_queue import (
     State,
     Symbol,
 )
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions, fire_timer
+from tests.unit.fsm.transition_coverage import assert_table_is_covered, fire_timer
 
 INPUTS = {
     Symbol.QUEUED: Queued(2),
@@ -44,12 +44,8 @@ def feed(machine, symbol):
     return fire_timer(machine, symbol) if symbol is Symbol.RETRY else machine.receive(INPUTS[symbol], 0.0)
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(MailQueueMachine, {State.IDLE}, State)
-
-
-def test_every_transition_is_exercised(monkeypatch):
-    exercise_transitions(monkeypatch, MailQueueMachine, BUILDERS, feed)
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
+    assert_table_is_covered(monkeypatch, MailQueueMachine, {State.IDLE}, BUILDERS, feed)
 
 
 def test_idle_queue_sends_immediately():

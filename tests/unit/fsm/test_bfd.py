@@ -10,7 +10,7 @@ import pytest
 from relevo.fsm.bfd import BfdMachine, Send, SessionStatus, Symbol
 from relevo.model.bfd import BfdSession
 from relevo.wire.bfd import ControlPacket, Diagnostic, SessionState
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions, fire_timer
+from tests.unit.fsm.transition_coverage import assert_table_is_covered, fire_timer
 
 ADMIN_DOWN, DOWN, INIT, UP = SessionState
 SESSION = BfdSession(name="B", neighbour="10.0.0.2", multiplier=3)
@@ -60,13 +60,9 @@ def feed(machine, symbol):
     return machine.stop(1.0) if symbol is Symbol.STOP else machine.receive(packet(STATES[symbol]), 1.0)
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(BfdMachine, {DOWN}, SessionState)
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
+    assert_table_is_covered(monkeypatch, BfdMachine, {DOWN}, BUILDERS, feed)
     assert set(product(SessionState, [*STATES, Symbol.STOP])) <= BfdMachine.TRANSITIONS.keys()
-
-
-def test_every_transition_is_exercised(monkeypatch):
-    exercise_transitions(monkeypatch, BfdMachine, BUILDERS, feed)
 
 
 def sent(effects):

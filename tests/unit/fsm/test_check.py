@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from relevo.fsm.check import CheckMachine, CheckStatus, Failure, Probe, ProbeFailed, Result, State, Symbol, Weight
 from relevo.model.checks import CheckTiming
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
+from tests.unit.fsm.transition_coverage import assert_table_is_covered
 from tests.unit.reasons import because
 
 PASSED = Result()
@@ -47,12 +47,8 @@ def feed(machine, symbol):
     return machine.receive({Symbol.PASSED: PASSED, Symbol.FAILED: REFUSED, Symbol.NOT_RUN: NO_PORT}[symbol], 50.0)
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(CheckMachine, {State.UNPROVEN_UP, State.UNPROVEN_DOWN}, State)
-
-
-def test_every_transition_is_exercised(monkeypatch):
-    exercise_transitions(monkeypatch, CheckMachine, BUILDERS, feed)
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
+    assert_table_is_covered(monkeypatch, CheckMachine, {State.UNPROVEN_UP, State.UNPROVEN_DOWN}, BUILDERS, feed)
 
 
 def test_local_network_failure_is_retried_after_a_second():

@@ -114,20 +114,17 @@ def test_new_statuses_are_sent_immediately_with_a_later_clock():
 @pytest.mark.parametrize(
     ("round_trip_s", "age_s", "liveness"),
     [
-        *(
-            (-0.201, 0, None),
-            (-0.199, 0, "on_time"),
-            (0.199, 0, "on_time"),
-            (0.201, 0, "late"),
-            (10.199, 0, "late"),
-            (10.201, 0, None),
-        ),
-        *(
-            (0.204, 5, "on_time"),
-            (0.206, 5, "late"),
-            (0.219, 1000, "on_time"),
-            (0.221, 1000, "late"),
-        ),  # the drift since the start
+        (-0.201, 0, None),
+        (-0.199, 0, "on_time"),
+        (0.199, 0, "on_time"),
+        (0.201, 0, "late"),
+        (10.199, 0, "late"),
+        (10.201, 0, None),
+        # The drift since the start:
+        (0.204, 5, "on_time"),
+        (0.206, 5, "late"),
+        (0.219, 1000, "on_time"),
+        (0.221, 1000, "late"),
     ],
 )
 def test_round_trip_of_echo_decides_whether_heartbeat_is_on_time_late_or_ignored(round_trip_s, age_s, liveness):
@@ -277,17 +274,8 @@ def test_arbitrary_bytes_are_rejected_without_exception(body):
 
 
 def test_heartbeat_with_extra_fields_of_later_release_is_decoded():
-    body = msgspec.msgpack.encode(
-        [
-            1.0,
-            2.0,
-            0.0,
-            True,
-            False,
-            [[1, A, 150, True, False, "", None, None, "", False, None, 0.0, None, None, False, "new"]],
-            "new",
-        ]
-    )
+    status = [1, A, 150, True, False, "", None, None, "", False, None, 0.0, None, None, False, "new"]
+    body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [status], "new"])
     message = sign_and_verify.sign(body, KEY, A, f"{B}:{heartbeat.PORT}")
     assert heartbeat.decode(message, KEY, A, B) == HeartbeatMessage(1.0, 2.0, 0.0, True, False, MASTER)
 

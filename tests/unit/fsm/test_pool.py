@@ -15,34 +15,30 @@ from relevo.fsm.events import (
     WriterChanged,
 )
 from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, State, Symbol, WeightsRaised
-from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey, VirtualServer
+from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload import CheckName
 from relevo.model.service_table import ServerEntry, ServiceEntry
 from relevo.model.services import FloodProtectionSettings, Tunnel, TunnelKind
 from relevo.model.single_writer import WriterChoice
 from relevo.planes.ipvs import convert
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
+from tests.unit.fsm.transition_coverage import assert_table_is_covered
 from tests.unit.node.balancer.fallback_servers import three_blocks
+from tests.unit.node.balancer.scenario import NAME, VIP, at, service
 from tests.unit.reasons import because
 
-VIP = Endpoint("192.0.2.1", 80)
 SORRY = Endpoint("127.0.0.1", 8080)
 GRE = Tunnel(TunnelKind.GRE)
 TCP, OTHER = CheckName("TCP_CHECK", 0), CheckName("TCP_CHECK", 1)
 """Names of two checks of a server."""
 
 
-def at(number):
-    return Endpoint(f"10.0.0.{number}", 80)
-
-
 def server(number, weight=1, **changes):
     return RealServer(endpoint=at(number), weight=weight, **changes)
 
 
-def service(*servers, **changes):
-    return VirtualServer(endpoint=VIP, protocol=Protocol.TCP, real_servers=servers, **changes)
+def pool(*servers, **changes):
+    return PoolMachine(service(*servers, **changes), 0.0)
 
 
 def four_servers(down=(), **changes):
@@ -64,7 +60,7 @@ def without_duplicate_logs(effects):
 
 def changed(number, up, check=TCP, reason="", *, transition=False):
     kind = "reload" if check is None else check.kind
-    return ServerChanged("[192.0.2.1]:tcp:80", f"[10.0.0.{number}]:tcp:80", up, transition, kind, because(reason))
+    return ServerChanged(NAME, f"[10.0.0.{number}]:tcp:80", up, transition, kind, because(reason))
 
 
 def transitioned(number, up, check=TCP, reason=""):
@@ -72,7 +68,7 @@ def transitioned(number, up, check=TCP, reason=""):
 
 
 def quorum(up, weight):
-    return QuorumChanged("[192.0.2.1]:tcp:80", up, weight)
+    return QuorumChanged(NAME, up, weight)
 
 
 def sorry(endpoint, used):
@@ -101,12 +97,8 @@ def feed(machine, symbol):
 BUILDERS = {State.UP: four_servers, State.DOWN: lambda: four_servers(down=(1, 2, 3, 4, 5))}
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(PoolMachine, {State.UP}, State)
-
-
-def test_every_transition_is_exercised(monkeypatch):
-    exercise_transitions(monkeypatch, PoolMachine, BUILDERS, feed)
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
+    assert_table_is_covered(monkeypatch, PoolMachine, {State.UP}, BUILDERS, feed)
 
 
 # -- quorum -----------------------------------------------------------------------------------------------------------
@@ -132,12 +124,10 @@ def test_hysteresis_applies_at_startup(down, quorum, hysteresis, state):
     assert machine.state is state
 
 
-def test_a_pool_without_servers_is_down():
-    assert PoolMachine(service(sorry_server=SORRY), 0.0).uses_sorry
-
-
-def test_pool_with_only_weight_0_is_down():
-    assert PoolMachine(service(server(1, 0), quorum=1), 0.0).state is State.DOWN
+@pytest.mark.parametrize("servers", [(), (server(1, 0),)])
+def test_pool_without_servers_or_with_only_weight_0_is_down(servers):
+    machine = pool(*servers, sorry_server=SORRY)
+    assert (machine.state, machine.uses_sorry) == (State.DOWN, True)
 
 
 def test_initial_failure_of_unknown_server_is_ignored():
@@ -153,7 +143,7 @@ def test_hysteresis_keeps_the_quorum_between_the_two_limits():
 
 
 def test_quorum_is_lost_without_live_servers_whatever_the_hysteresis():
-    machine = PoolMachine(service(server(1, 9), quorum=2, hysteresis=3), 0.0)
+    machine = pool(server(1, 9), quorum=2, hysteresis=3)
     assert machine.report_initial_state() == [Log("Gained quorum 2+3=5 <= 9 for VS [192.0.2.1]:tcp:80"), quorum(True, 9)]
     *_, line, event = machine.receive(CheckUpdate(at(1), TCP, False), 1.0)
     assert (line.text, line.kind, event) == (
@@ -166,7 +156,7 @@ def test_quorum_is_lost_without_live_servers_whatever_the_hysteresis():
 
 
 def test_the_quorum_is_lost_below_quorum_minus_hysteresis():
-    machine = PoolMachine(service(server(1, 3), server(2, 2), server(3, 1), quorum=4, hysteresis=1), 0.0)
+    machine = pool(server(1, 3), server(2, 2), server(3, 1), quorum=4, hysteresis=1)
     assert set_check(machine, 2, False)[1:] == []  # 4 live
     assert set_check(machine, 3, False)[1:] == []  # 3 live, 3 is the lower limit
     set_check(machine, 3, True)
@@ -174,16 +164,16 @@ def test_the_quorum_is_lost_below_quorum_minus_hysteresis():
 
 
 def test_losing_the_last_server_reports_changes_in_order():
-    machine = PoolMachine(service(server(1)), 0.0)
+    machine = pool(server(1))
     effects = set_check(machine, 1, False, now=7.0)
-    assert effects == [transitioned(1, False, TCP, because("timeout")), quorum(False, 0)]
+    assert effects == [transitioned(1, False, TCP, "timeout"), quorum(False, 0)]
     assert machine.since == machine.servers[at(1)].since == 7.0
 
 
 def test_returning_server_reports_changes_in_order():
     machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0, [(at(1), TCP, "")])
     effects = set_check(machine, 1, True)
-    assert effects == [transitioned(1, True, TCP, because("")), quorum(True, 1), sorry(SORRY, False)]
+    assert effects == [transitioned(1, True), quorum(True, 1), sorry(SORRY, False)]
 
 
 def test_each_block_has_its_own_quorum_and_sorry_server():
@@ -205,43 +195,42 @@ def test_each_block_has_its_own_quorum_and_sorry_server():
 
 
 def test_use_of_backup_servers_is_reported_at_the_start_at_each_change_and_at_the_removal():
-    machine, name = PoolMachine(service(server(1), server(2, backup=True)), 0.0), "[192.0.2.1]:tcp:80"
+    machine = pool(server(1), server(2, backup=True))
     *_, line, _ = effects = machine.receive(CheckUpdate(at(1), TCP, False), 1.0)
-    assert (line.text, line.kind) == (f"VS {name} fails over to its backup servers", Kind.SERVICE_ON_BACKUP_SERVERS)
-    assert PoolMachine(service(server(2, backup=True)), 0.0).report_initial_state() == effects[2:]
-    assert machine.report_removal()[1] == (ended := FailoverChanged(name, uses_backups=False, has_quorum=False))
+    assert (line.text, line.kind) == (f"VS {NAME} fails over to its backup servers", Kind.SERVICE_ON_BACKUP_SERVERS)
+    assert pool(server(2, backup=True)).report_initial_state() == effects[2:]
+    assert machine.report_removal()[1] == (ended := FailoverChanged(NAME, uses_backups=False, has_quorum=False))
     down, _, *failback = machine.receive(CheckUpdate(at(2), TCP, False), 2.0)
-    assert down == Log(f"Service [10.0.0.2]:tcp:80 of VS {name} is down")
-    assert (failback, machine.since) == ([Log(f"VS {name} no longer uses its backup servers"), ended], 2.0)
+    assert down == Log(f"Service [10.0.0.2]:tcp:80 of VS {NAME} is down")
+    assert (failback, machine.since) == ([Log(f"VS {NAME} no longer uses its backup servers"), ended], 2.0)
 
 
 def test_only_a_change_of_the_writer_is_reported_and_only_its_weight_counts():
     machine = PoolMachine(service(server(1, 3), server(2), server(3), single_writer=True), 0.0, [(at(3), TCP, "")])
-    name = machine.service.name
     is_replica = machine.receive(CheckUpdate(at(3), TCP, False, cause=Cause.OTHER_ROLE), 1.0)
     assert [type(effect) for effect in is_replica] == [StandbyChanged]
     assert machine.set_choice(WriterChoice(passing=(at(1),)), 1.0) == []
     line, event, _, gained = machine.set_choice(WriterChoice(at(1)), 2.0)
-    assert line == Log(f"Changing the writer of VS {name} from none to [10.0.0.1]:tcp:80")
+    assert line == Log(f"Changing the writer of VS {NAME} from none to [10.0.0.1]:tcp:80")
     assert (event, gained, machine.report_removal()[2]) == (
-        WriterChanged(name, at(1)),
+        WriterChanged(NAME, at(1)),
         quorum(True, 3),
-        WriterChanged(name, None),
+        WriterChanged(NAME, None),
     )
-    assert machine.receive(CheckUpdate(at(3), TCP, True), 3.0)[0] == Log(f"Service [10.0.0.3]:tcp:80 of VS {name} is up")
-    assert reconfigure(machine, server(1, 3))[0] == WriterChanged(name, None)
+    assert machine.receive(CheckUpdate(at(3), TCP, True), 3.0)[0] == Log(f"Service [10.0.0.3]:tcp:80 of VS {NAME} is up")
+    assert reconfigure(machine, server(1, 3))[0] == WriterChanged(NAME, None)
 
 
 # -- checks -----------------------------------------------------------------------------------------------------------
 
 
 def test_a_server_with_several_checks_is_up_when_all_are():
-    machine = PoolMachine(service(server(1), server(2)), 0.0)
-    assert set_check(machine, 1, False, check=TCP) == [transitioned(1, False, TCP, because("timeout"))]
-    assert set_check(machine, 1, False, check=OTHER, reason="tls", now=3.0) == [changed(1, False, OTHER, because("tls"))]
+    machine = pool(server(1), server(2))
+    assert set_check(machine, 1, False, check=TCP) == [transitioned(1, False, TCP, "timeout")]
+    assert set_check(machine, 1, False, check=OTHER, reason="tls", now=3.0) == [changed(1, False, OTHER, "tls")]
     assert (machine.servers[at(1)].failing, machine.servers[at(1)].since) == ({TCP: "timeout", OTHER: "tls"}, 1.0)
-    assert set_check(machine, 1, True, check=TCP) == [changed(1, True, TCP, because(""))]
-    assert set_check(machine, 1, True, check=OTHER) == [transitioned(1, True, OTHER, because(""))]
+    assert set_check(machine, 1, True, check=TCP) == [changed(1, True)]
+    assert set_check(machine, 1, True, check=OTHER) == [transitioned(1, True, OTHER, "")]
 
 
 def test_failing_check_is_not_a_transition_if_the_server_is_already_down():
@@ -309,15 +298,13 @@ def test_only_a_server_that_reports_0_percent_stays_beside_the_sorry_server(weig
 )
 def test_service_entry_matches_configuration(setting):
     setting = {"scheduler": "rr", **setting}
-    assert PoolMachine(service(server(1), **setting), 0.0).desired()[0].service == ServiceEntry(
-        key=ServiceKey(Protocol.TCP, VIP), **setting
-    )
+    assert pool(server(1), **setting).desired()[0].service == ServiceEntry(key=ServiceKey(Protocol.TCP, VIP), **setting)
 
 
 @pytest.mark.parametrize(("versions", "prefixes"), [((False, True), [24, 128]), ((True, False), [24, 32])])
 def test_granularity_of_a_mixed_group_applies_to_the_ip_version_of_its_first_member(versions, prefixes):
     keys = tuple(ServiceKey.of_mark(4, ipv6=ipv6) for ipv6 in versions)
-    machine = PoolMachine(service(group="G", members=keys, persistence_granularity=24), 0.0)
+    machine = pool(group="G", members=keys, persistence_granularity=24)
     assert [item.service.persistence_granularity for item in machine.desired()] == prefixes
 
 
@@ -330,27 +317,25 @@ def test_granularity_of_a_mixed_group_applies_to_the_ip_version_of_its_first_mem
     ],
 )
 def test_scheduler_flags_are_normalised_as_data_plane_reads_them(scheduler, declared, flags):
-    entry = PoolMachine(service(server(1), scheduler=scheduler, scheduler_flags=declared), 0.0).desired()[0].service
+    entry = pool(server(1), scheduler=scheduler, scheduler_flags=declared).desired()[0].service
     assert entry.scheduler_flags == flags
     assert convert.entry_of(convert.service_of(entry), entry.key) == entry
 
 
 def test_server_entry_matches_configuration():
     setting = {"forwarding": Forwarding.TUN, "tunnel": GRE, "upper_threshold": 9, "lower_threshold": 4, "proxy_protocol": 2}
-    assert PoolMachine(service(server(1, 3, **setting)), 0.0).desired()[0].servers == (
-        ServerEntry(endpoint=at(1), weight=3, **setting),
-    )
+    assert pool(server(1, 3, **setting)).desired()[0].servers == (ServerEntry(endpoint=at(1), weight=3, **setting),)
 
 
 def test_servers_keep_configured_order():
-    machine = PoolMachine(service(server(2), server(1), server(3)), 0.0)
+    machine = pool(server(2), server(1), server(3))
     set_check(machine, 2, False)
     set_check(machine, 2, True)
     assert list(weights(machine)) == [at(2), at(1), at(3)]
 
 
 def test_inhibit_on_failure_keeps_server_at_weight_0():
-    machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2)), 0.0)
+    machine = pool(server(1, 5, inhibit_on_failure=True), server(2))
     set_check(machine, 1, False)
     assert weights(machine) == {at(1): 0, at(2): 1}
     set_check(machine, 1, True)
@@ -358,7 +343,7 @@ def test_inhibit_on_failure_keeps_server_at_weight_0():
 
 
 def test_sorry_server_replaces_live_servers_when_quorum_is_lost():
-    machine = PoolMachine(service(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.TUN, tunnel=GRE), 0.0)
+    machine = pool(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.TUN, tunnel=GRE)
     assert set_check(machine, 1, False)[1:] == [quorum(False, 1), sorry(SORRY, True)]
     assert machine.desired()[0].servers == (ServerEntry(endpoint=SORRY, weight=1, forwarding=Forwarding.TUN, tunnel=GRE),)
     assert set_check(machine, 1, True)[1:] == [quorum(True, 2), sorry(SORRY, False)]
@@ -366,14 +351,14 @@ def test_sorry_server_replaces_live_servers_when_quorum_is_lost():
 
 
 def test_live_or_failed_inhibited_server_stays_at_weight_0_with_sorry_server():
-    machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2), quorum=6, sorry_server=SORRY), 0.0)
+    machine = pool(server(1, 5, inhibit_on_failure=True), server(2), quorum=6, sorry_server=SORRY)
     for number in (2, 1):
         set_check(machine, number, False)
         assert weights(machine) == {at(1): 0, SORRY: 1}
 
 
 def test_sorry_server_inhibit_keeps_it_at_weight_0():
-    machine = PoolMachine(service(server(1), sorry_server=SORRY, sorry_server_inhibit=True), 0.0)
+    machine = pool(server(1), sorry_server=SORRY, sorry_server_inhibit=True)
     assert weights(machine) == {at(1): 1, SORRY: 0}
     set_check(machine, 1, False)
     assert weights(machine) == {SORRY: 1}
@@ -382,7 +367,7 @@ def test_sorry_server_inhibit_keeps_it_at_weight_0():
 @pytest.mark.parametrize("inhibit", [True, False])
 def test_a_sorry_server_that_is_also_a_real_server_is_listed_once(inhibit):
     declared = server(1, inhibit_on_failure=True)
-    machine = PoolMachine(service(declared, server(2), sorry_server=at(1), sorry_server_inhibit=inhibit, quorum=2), 0.0)
+    machine = pool(declared, server(2), sorry_server=at(1), sorry_server_inhibit=inhibit, quorum=2)
     set_check(machine, 2, False)
     assert [(entry.endpoint, entry.weight) for entry in machine.desired()[0].servers] == [(at(1), 1)]
     assert reconfigure(machine, declared, server(2, inhibit_on_failure=True), down=(2,), sorry_server=at(1), quorum=2) == []
@@ -391,7 +376,7 @@ def test_a_sorry_server_that_is_also_a_real_server_is_listed_once(inhibit):
 
 @given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 1), st.booleans()), max_size=30), st.integers(1, 4), st.booleans())
 def test_data_plane_has_live_servers_or_only_sorry_server(results, quorum, sorry):
-    machine = PoolMachine(service(*(server(n) for n in range(1, 5)), quorum=quorum, sorry_server=SORRY if sorry else None), 0.0)
+    machine = pool(*(server(n) for n in range(1, 5)), quorum=quorum, sorry_server=SORRY if sorry else None)
     failing = set()
     for number, check, up in results:
         was = machine.state
@@ -406,15 +391,14 @@ def test_data_plane_has_live_servers_or_only_sorry_server(results, quorum, sorry
 
 
 def test_a_live_server_that_is_also_the_inhibited_sorry_server_keeps_its_weight():
-    machine = PoolMachine(service(server(1, weight=3), server(2), sorry_server=at(1), sorry_server_inhibit=True), 0.0)
-    held = {entry.endpoint: entry.weight for entry in machine.desired()[0].servers}
-    assert held == {at(1): 3, at(2): 1}
+    machine = pool(server(1, weight=3), server(2), sorry_server=at(1), sorry_server_inhibit=True)
+    assert weights(machine) == {at(1): 3, at(2): 1}
 
 
 def test_virtual_server_group_has_one_entry_per_member():
     keys = (ServiceKey(Protocol.TCP, VIP), ServiceKey(Protocol.TCP, Endpoint("192.0.2.2", 8080)), ServiceKey.of_mark(4))
     anywhere = RealServer(endpoint=Endpoint("10.0.0.9"))
-    machine = PoolMachine(service(server(1), anywhere, group="G", members=keys, sorry_server=Endpoint("10.0.0.99")), 0.0)
+    machine = pool(server(1), anywhere, group="G", members=keys, sorry_server=Endpoint("10.0.0.99"))
     entries = machine.desired()
     assert [item.service.key for item in entries] == list(keys)
     assert [[entry.endpoint.port for entry in item.servers] for item in entries] == [[80, 80], [80, 8080], [80, 0]]
@@ -429,13 +413,13 @@ def test_virtual_server_group_has_one_entry_per_member():
 
 def test_local_addresses_apply_only_to_fullnat_servers():
     both = (server(1, forwarding=Forwarding.FULLNAT), server(2))
-    entries = PoolMachine(service(*both, local_addresses=("10.0.0.7", "fd00::7")), 0.0).desired()[0].servers
+    entries = pool(*both, local_addresses=("10.0.0.7", "fd00::7")).desired()[0].servers
     assert [entry.local_addresses for entry in entries] == [("10.0.0.7",), ()]
 
 
 def test_server_without_a_port_keeps_the_port_of_the_client_in_a_port_range():
     keys = (ServiceKey(Protocol.TCP, VIP, last_port=90),)
-    machine = PoolMachine(service(RealServer(endpoint=Endpoint("10.0.0.9")), group="G", members=keys), 0.0)
+    machine = pool(RealServer(endpoint=Endpoint("10.0.0.9")), group="G", members=keys)
     assert weights(machine) == {Endpoint("10.0.0.9"): 1}
 
 
@@ -447,23 +431,23 @@ def reconfigure(machine, *servers, down=(), now=5.0, **changes):
 
 
 def test_reload_with_same_configuration_changes_nothing():
-    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    machine = pool(server(1), server(2))
     set_check(machine, 2, False)
     assert reconfigure(machine, server(1), server(2), down=(2,)) == []
     assert [health.since for health in machine.servers.values()] == [0.0, 1.0]
 
 
 def test_adding_a_live_server_gains_the_quorum():
-    machine = PoolMachine(service(server(1)), 0.0)
+    machine = pool(server(1))
     set_check(machine, 1, False)
     assert reconfigure(machine, server(1), server(2), down=(1,)) == [
-        transitioned(2, True, None, because("added to the configuration")),
+        transitioned(2, True, None, "added to the configuration"),
         quorum(True, 1),
     ]
 
 
 def test_hysteresis_persists_across_reload():
-    machine = PoolMachine(service(server(1), server(2), server(3), quorum=2, hysteresis=1), 0.0)
+    machine = pool(server(1), server(2), server(3), quorum=2, hysteresis=1)
     set_check(machine, 2, False)
     set_check(machine, 3, False)
     assert reconfigure(machine, server(1), server(2), server(3, 2), down=(2, 3), quorum=2, hysteresis=1) == []
@@ -471,20 +455,20 @@ def test_hysteresis_persists_across_reload():
 
 
 def test_raising_quorum_above_live_weight_loses_it():
-    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    machine = pool(server(1), server(2))
     assert reconfigure(machine, server(1), server(2), quorum=3) == [quorum(False, 2)]
 
 
 def test_a_changed_weight_of_a_server_in_service_is_reported():
-    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    machine = pool(server(1), server(2))
     set_check(machine, 2, False)
     assert reconfigure(machine, server(1, 3), server(2, 3), down=(2,)) == [weight_line(1, 3)]
 
 
 def test_a_server_whose_failed_check_is_removed_returns():
-    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    machine = pool(server(1), server(2))
     set_check(machine, 2, False)
-    assert reconfigure(machine, server(1), server(2)) == [transitioned(2, True, None, because("its failed check was removed"))]
+    assert reconfigure(machine, server(1), server(2)) == [transitioned(2, True, None, "its failed check was removed")]
     assert machine.servers[at(2)].since == 5.0
     assert reconfigure(machine, server(1), server(2), down=(2,)) == [transitioned(2, False, None, "timeout")]
 
@@ -502,13 +486,13 @@ OTHER_SORRY = Endpoint("127.0.0.1", 9090)
     ],
 )
 def test_a_replaced_sorry_server_in_service_is_reported(before, after, changes):
-    machine = PoolMachine(service(server(1), sorry_server=before), 0.0)
+    machine = pool(server(1), sorry_server=before)
     set_check(machine, 1, False)
     assert reconfigure(machine, server(1), down=(1,), sorry_server=after) == changes
 
 
 def test_reload_that_gains_quorum_and_changes_sorry_server_removes_previous_one():
-    machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0)
+    machine = pool(server(1), sorry_server=SORRY)
     set_check(machine, 1, False)
     effects = reconfigure(machine, server(1), server(2), down=(1,), sorry_server=OTHER_SORRY)
     assert effects[-2:] == [quorum(True, 1), sorry(SORRY, False)]
@@ -522,14 +506,14 @@ def up(machine):
 
 
 def with_max_unavailable(count=4, percent=50, **changes):
-    return PoolMachine(service(*(server(n) for n in range(1, count + 1)), max_unavailable=percent, **changes), 0.0)
+    return pool(*(server(n) for n in range(1, count + 1)), max_unavailable=percent, **changes)
 
 
 def test_max_unavailable_limits_removed_servers():
     machine = with_max_unavailable(sorry_server=SORRY)
     assert [set_check(machine, n, False) for n in (2, 4)] == [[transitioned(n, False, TCP, "timeout")] for n in (2, 4)]
-    assert set_check(machine, 1, False) == [changed(1, False, TCP, because("timeout"))]
-    assert set_check(machine, 3, False) == [changed(3, False, TCP, because("timeout"))]
+    assert set_check(machine, 1, False) == [changed(1, False, TCP, "timeout")]
+    assert set_check(machine, 3, False) == [changed(3, False, TCP, "timeout")]
     assert (up(machine), machine.state, machine.uses_sorry) == ([1, 3], State.UP, False)
 
 
@@ -538,12 +522,12 @@ def test_kept_server_is_removed_when_another_returns():
     for now, number in enumerate((2, 4, 3, 1)):
         set_check(machine, number, False, now=float(now))
     assert set_check(machine, 4, True, now=9.0) == [
-        transitioned(4, True, TCP, because("")),
-        transitioned(3, False, TCP, because("timeout")),
+        transitioned(4, True),
+        transitioned(3, False, TCP, "timeout"),
     ]
     assert up(machine) == [1, 4]
     assert machine.servers[at(3)].since == 9.0
-    assert set_check(machine, 1, True) == [changed(1, True, TCP, because(""))]
+    assert set_check(machine, 1, True) == [changed(1, True)]
     assert (up(machine), machine.servers[at(1)].fail_open_since) == ([1, 4], None)
 
 
@@ -579,14 +563,10 @@ def test_reload_that_removes_max_unavailable_removes_all_failed_servers():
     for number in range(1, 5):
         set_check(machine, number, False)
     failing = {at(number): {TCP: "timeout"} for number in range(1, 5)}
-    unlimited = service(*(server(n) for n in range(1, 5)))
     assert machine.reconfigure(with_max_unavailable().service, failing, 2.0) == []
     assert up(machine) == [3, 4]
-    assert [type(each) for each in without_duplicate_logs(machine.reconfigure(unlimited, failing, 2.0))] == [
-        ServerChanged,
-        ServerChanged,
-        QuorumChanged,
-    ]
+    effects = reconfigure(machine, *map(server, range(1, 5)), down=range(1, 5))
+    assert [type(each) for each in effects] == [ServerChanged, ServerChanged, QuorumChanged]
 
 
 @given(st.lists(st.tuples(st.integers(1, 6), st.booleans(), st.sampled_from([TCP, OTHER]))), st.integers(1, 100))
@@ -608,7 +588,7 @@ def test_removed_servers_never_exceed_limit_and_all_return_on_recovery(results, 
 
 
 def slow(weight=100, **changes):
-    return PoolMachine(service(server(1, weight, slow_start_s=20.0), server(2, weight), **changes), 0.0)
+    return pool(server(1, weight, slow_start_s=20.0), server(2, weight), **changes)
 
 
 def test_slow_start_raises_weight_in_steps():
@@ -668,7 +648,7 @@ def test_kept_server_leaving_maintenance_is_removed_when_limit_allows():
 
 
 def test_slow_start_steps_of_many_servers_are_batched():
-    machine = PoolMachine(service(*(server(n, 100, slow_start_s=20.0) for n in range(1, 5))), 0.0)
+    machine = pool(*(server(n, 100, slow_start_s=20.0) for n in range(1, 5)))
     for number in range(1, 5):
         set_check(machine, number, False)
         set_check(machine, number, True, now=10.0 + number / 10)

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from relevo.errors import ImpossibleTransition
 from relevo.fsm.sync_group import GroupTransition, MemberReport, SetMemberState, Symbol, SyncGroupMachine
 from relevo.model.vrrp_state import VrrpState
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
+from tests.unit.fsm.transition_coverage import assert_table_is_covered
 
 INIT, BACKUP, MASTER, FAULT = VrrpState.INIT, VrrpState.BACKUP, VrrpState.MASTER, VrrpState.FAULT
 
@@ -51,12 +51,8 @@ BUILDERS = {INIT: new_group, BACKUP: group, MASTER: master, FAULT: fault}
 ALL_MASTER = [SetMemberState(name, MASTER) for name in "abc"]
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(SyncGroupMachine, {INIT}, set(BUILDERS))
-
-
-def test_every_transition_is_exercised(monkeypatch):
-    exercise_transitions(monkeypatch, SyncGroupMachine, BUILDERS, lambda machine, symbol: report(machine, symbol, "a"))
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
+    assert_table_is_covered(monkeypatch, SyncGroupMachine, {INIT}, BUILDERS, lambda machine, symbol: report(machine, symbol, "a"))
 
 
 @pytest.mark.parametrize("state", [VrrpState.LEAVING, VrrpState.HANDING_OVER])

@@ -27,7 +27,7 @@ from relevo.fsm.sync_states import (
     SyncComplete,
 )
 from relevo.wire.cluster.sync_messages import MAX_MISSING, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
+from tests.unit.fsm.transition_coverage import assert_table_is_covered
 
 US, THEM = b"ourselve", b"themselv"
 KNOWN = ((US, 0),)
@@ -66,11 +66,20 @@ class OnePeer:
         return self.peer.state if THEM in self.machine.peers else State.UNVERIFIED
 
 
+def synced():
+    return OnePeer(Symbol.HELLO_CURRENT, Symbol.RESYNC_COMPLETE)
+
+
+def deliver(machine, session, sequence, body, now):
+    return machine.receive(MessageReceived(Message(session, 51, sequence, body), ""), now)
+
+
+REPLAYED = [Refused(PeerRefusal.REPLAYED)]
 BUILDERS = {
     State.UNVERIFIED: OnePeer,
     State.PEER: lambda: OnePeer(Symbol.HELLO_PEER),
     State.SYNCING: lambda: OnePeer(Symbol.HELLO_CURRENT),
-    State.SYNCED: lambda: OnePeer(Symbol.HELLO_CURRENT, Symbol.RESYNC_COMPLETE),
+    State.SYNCED: synced,
 }
 
 
@@ -81,22 +90,18 @@ def bodies(effects):
     return [effect.message.body for effect in effects if isinstance(effect, Send)]
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(SyncPeers, {State.UNVERIFIED}, set(State))
-    assert SyncPeers.TRANSITIONS.keys() == set(itertools.product(State, Symbol))
-
-
-def test_every_transition_is_exercised(monkeypatch):
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
     def feed(one, symbol):
         if symbol is Symbol.HELLO_LAG and one.state is State.SYNCED:
             one.peer.batches.expect(9, -RESEND_GRACE_S)
         one.receive(BODY[symbol])
 
-    exercise_transitions(monkeypatch, SyncPeers, BUILDERS, feed)
+    assert_table_is_covered(monkeypatch, SyncPeers, {State.UNVERIFIED}, BUILDERS, feed)
+    assert SyncPeers.TRANSITIONS.keys() == set(itertools.product(State, Symbol))
 
 
 def test_backup_is_not_in_sync_while_the_master_is_behind_and_requests_no_resync():
-    one = BUILDERS[State.SYNCED]()
+    one = synced()
     assert one.receive(Hello(True, 0, KNOWN, behind=True)) == [InSync(False)]
     assert one.receive(Hello(True, 0, KNOWN, behind=True), now=60.0) == []
     assert one.receive(Hello(True, 0, KNOWN), now=61.0) == [InSync(True)]
@@ -129,17 +134,17 @@ def test_a_sequence_number_is_accepted_once_and_reordering_is_allowed():
     one = OnePeer(Symbol.HELLO_PEER)
 
     def receive(sequence):
-        return one.machine.receive(MessageReceived(Message(THEM, 51, sequence, Entries(1, b"m")), ""), 0.0)
+        return deliver(one.machine, THEM, sequence, Entries(1, b"m"), 0.0)
 
     assert receive(10) == [Import(b"m")]
     assert receive(8) == [Import(b"m")]
-    assert receive(10) == receive(8) == [Refused(PeerRefusal.REPLAYED)]
+    assert receive(10) == receive(8) == REPLAYED
     assert receive(5000) == [Import(b"m")]
-    assert receive(5000 - 1024) == [Refused(PeerRefusal.REPLAYED)], "below the replay window"
+    assert receive(5000 - 1024) == REPLAYED, "below the replay window"
     assert receive(5000 - 1023) == receive(4999) == receive(5001) == receive(4997) == [Import(b"m")]
-    assert receive(4999) == receive(5000) == receive(5001) == [Refused(PeerRefusal.REPLAYED)]
+    assert receive(4999) == receive(5000) == receive(5001) == REPLAYED
     receive(2**64 - 1)
-    assert receive(11) == [Refused(PeerRefusal.REPLAYED)]
+    assert receive(11) == REPLAYED
 
 
 def test_replay_from_timed_out_peer_is_rejected():
@@ -149,24 +154,19 @@ def test_replay_from_timed_out_peer_is_rejected():
     one.machine.expire(4.5)
     assert one.machine.peers == {}
     for sequence in (0, 1):
-        old = MessageReceived(Message(THEM, 51, sequence, BODY[Symbol.HELLO_PEER]), "")
-        assert one.machine.receive(old, PEER_TIMEOUT_S + 1) == [Refused(PeerRefusal.REPLAYED)]
+        assert deliver(one.machine, THEM, sequence, BODY[Symbol.HELLO_PEER], PEER_TIMEOUT_S + 1) == REPLAYED
     one.receive(BODY[Symbol.HELLO_PEER], PEER_TIMEOUT_S + 1)
     assert one.state is State.PEER
-    assert one.machine.receive(MessageReceived(Message(THEM, 51, 1, BODY[Symbol.ENTRIES]), ""), 5.0) == [
-        Refused(PeerRefusal.REPLAYED)
-    ]
+    assert deliver(one.machine, THEM, 1, BODY[Symbol.ENTRIES], 5.0) == REPLAYED
 
 
 def test_wrong_sync_id_own_messages_and_excess_sessions_are_not_accepted():
     machine = SyncPeers(US, 51, 0.0)
     assert machine.receive(MessageReceived(Message(THEM, 52, 1, Hello(False, 0)), ""), 0.0) == [Refused(PeerRefusal.SYNC_ID)]
-    assert machine.receive(MessageReceived(Message(US, 51, 1, Hello(False, 0)), ""), 0.0) == []
+    assert deliver(machine, US, 1, Hello(False, 0), 0.0) == []
     for number in range(MAX_PEERS):
-        machine.receive(MessageReceived(Message(number.to_bytes(8, "big"), 51, 1, BODY[Symbol.HELLO_PEER]), ""), 0.0)
-    assert machine.receive(MessageReceived(Message(THEM, 51, 1, Hello(False, 0)), ""), 0.0) == [
-        Refused(PeerRefusal.TOO_MANY_PEERS)
-    ]
+        deliver(machine, number.to_bytes(8, "big"), 1, BODY[Symbol.HELLO_PEER], 0.0)
+    assert deliver(machine, THEM, 1, Hello(False, 0), 0.0) == [Refused(PeerRefusal.TOO_MANY_PEERS)]
 
 
 def test_replays_of_the_last_1024_removed_sessions_are_rejected():
@@ -174,19 +174,18 @@ def test_replays_of_the_last_1024_removed_sessions_are_rejected():
     hellos = [MessageReceived(Message(b"%8d" % number, 51, 1, Hello(False, 0)), "") for number in range(MAX_PEERS + 1025)]
     for hello in hellos:
         machine.receive(hello, 0.0)
-    assert [machine.receive(hellos[number], 0.0) == [Refused(PeerRefusal.REPLAYED)] for number in (1, 0)] == [True, False]
+    assert [machine.receive(hellos[number], 0.0) == REPLAYED for number in (1, 0)] == [True, False]
 
 
 def test_replayed_sessions_cannot_lock_out_a_peer():
     one = OnePeer()
     for number in range(3 * MAX_PEERS):
-        one.machine.receive(MessageReceived(Message(number.to_bytes(8, "big"), 51, 1, Hello(False, 0)), ""), number / 100)
+        deliver(one.machine, number.to_bytes(8, "big"), 1, Hello(False, 0), number / 100)
     one.receive(BODY[Symbol.HELLO_PEER], 1.0)
     assert one.state is State.PEER
     assert len(one.machine.peers) == MAX_PEERS
     assert min(one.machine.peers) == (2 * MAX_PEERS + 1).to_bytes(8, "big"), "the sessions that were idle longest are removed"
-    again = MessageReceived(Message((0).to_bytes(8, "big"), 51, 1, Hello(False, 0)), "")
-    assert one.machine.receive(again, 1.0) == [Refused(PeerRefusal.REPLAYED)]
+    assert deliver(one.machine, bytes(8), 1, Hello(False, 0), 1.0) == REPLAYED
 
 
 # -- resyncs -----------------------------------------------------------------------------------------------------------
@@ -239,14 +238,14 @@ def test_a_resync_whose_end_arrives_early_completes_with_its_last_message():
 
 
 def test_a_hello_reveals_a_lost_message():
-    one = BUILDERS[State.SYNCED]()
+    one = synced()
     one.receive(Entries(1, b"m"))
     assert one.receive(Hello(True, 1, KNOWN)) == []
     assert bodies(one.receive(Hello(True, 2, KNOWN))) == [RetransmitRequest(THEM, (2,))]
 
 
 def test_a_message_that_arrives_after_its_hello_closes_the_gap():
-    one = BUILDERS[State.SYNCED]()
+    one = synced()
     one.receive(Hello(True, 1, KNOWN))
     assert one.receive(Hello(True, 1, KNOWN), RESEND_GRACE_S)[-1] == InSync(False)
     one.receive(Entries(1, b"m"), RESEND_GRACE_S)
@@ -299,7 +298,7 @@ def test_every_peer_must_be_synced_and_recent_and_only_verified_ones_must_acknow
     one.receive(Hello(True, 0, ((US, 2),)), 10.0)
     assert (one.machine.is_settled(11.0), one.machine.acked) == (True, 2)
     for sequence, seen, acked, in_sync in ((1, (), 2, True), (2, ((US, 1),), 1, False), (3, (), 2, True)):
-        one.machine.receive(MessageReceived(Message(b"another!", 51, sequence, Hello(True, 0, seen)), ""), 10.0)
+        deliver(one.machine, b"another!", sequence, Hello(True, 0, seen), 10.0)
         assert (one.machine.is_settled(11.0), one.machine.acked, one.machine.in_sync) == (False, acked, in_sync)
 
 
@@ -354,7 +353,7 @@ def test_planned_failover_sends_all_connections_and_peers_acknowledge_them():
     master.machine.receive(SendEntries(b"m"), 0.0)
     (done,) = bodies(master.machine.receive(SyncComplete(), 0.0))
     assert master.machine.acked == 0
-    backup = BUILDERS[State.SYNCED]()
+    backup = synced()
     backup.receive(Entries(1, b"m"))
     (hello,) = bodies(backup.receive(done))
     assert hello.seen == ((THEM, 1),)
@@ -387,13 +386,13 @@ def test_planned_failover_during_resync_starts_full_sync_with_half_open_connecti
 
 
 def test_a_node_without_a_master_is_not_in_sync():
-    one = BUILDERS[State.SYNCED]()
+    one = synced()
     assert one.machine.in_sync
     assert one.machine.expire(PEER_TIMEOUT_S + 1)[-1] == InSync(False)
 
 
 def test_a_hello_every_second_lists_sessions_and_acknowledges_their_entries():
-    one = BUILDERS[State.SYNCED]()
+    one = synced()
     one.receive(Entries(1, b"m"))
     assert one.machine.deadline() == 0.0
     assert bodies(one.machine.expire(0.0)) == [Hello(False, 0, ((THEM, 1),))]
@@ -413,10 +412,6 @@ def test_failed_resyncs_are_retried_with_backoff():
 
 
 # -- retransmission ----------------------------------------------------------------------------------------------------
-
-
-def synced():
-    return OnePeer(Symbol.HELLO_CURRENT, Symbol.RESYNC_COMPLETE)
 
 
 def test_lost_batch_is_requested_and_later_ones_are_imported_again():

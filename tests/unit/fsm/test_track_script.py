@@ -1,6 +1,6 @@
 from relevo.fsm.track_script import ScriptMachine, State, Symbol
 from relevo.model import Script, VrrpScript
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
+from tests.unit.fsm.transition_coverage import assert_table_is_covered
 
 COMMAND = Script(("/bin/check",))
 GOOD, BAD = "", "exited with status 1"
@@ -31,14 +31,14 @@ def statuses(*results, **changes):
     return [status_after(machine, result, 0.0) for result in results]
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(ScriptMachine, {State.UNKNOWN}, State)
-
-
-def test_every_transition_is_exercised(monkeypatch):
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
     reach = {State.UNKNOWN: new_machine, State.UP: lambda: after(GOOD), State.DOWN: lambda: after(BAD)}
-    exercise_transitions(
-        monkeypatch, ScriptMachine, reach, lambda machine, symbol: machine.receive(GOOD if symbol is Symbol.PASSED else BAD, 0.0)
+    assert_table_is_covered(
+        monkeypatch,
+        ScriptMachine,
+        {State.UNKNOWN},
+        reach,
+        lambda machine, symbol: machine.receive(GOOD if symbol is Symbol.PASSED else BAD, 0.0),
     )
 
 

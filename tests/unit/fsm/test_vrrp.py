@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from relevo.fsm.events import Log
-from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.fsm.vrrp.states_and_inputs import (
@@ -26,7 +25,6 @@ from relevo.fsm.vrrp.states_and_inputs import (
     Reconfigure,
     Restart,
     SendAdvert,
-    SetFaults,
     SetPlaneReady,
     SetPriority,
     SetSynced,
@@ -41,6 +39,7 @@ from relevo.fsm.vrrp.states_and_inputs import (
 )
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp_state import VrrpState
 from relevo.severity import Severity
 from tests.unit.fsm.routers import (
@@ -59,9 +58,10 @@ from tests.unit.fsm.routers import (
     leaving,
     logs,
     master,
+    priorities,
     router,
 )
-from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions, fire_timer
+from tests.unit.fsm.transition_coverage import assert_table_is_covered, fire_timer
 from tests.unit.reasons import because
 
 INIT, BACKUP, MASTER, FAULT, LEAVING = VrrpState.INIT, VrrpState.BACKUP, VrrpState.MASTER, VrrpState.FAULT, VrrpState.LEAVING
@@ -69,6 +69,8 @@ HANDING_OVER = VrrpState.HANDING_OVER
 
 CLAIM = VipClaimed("10.0.0.240", bytes.fromhex("02005e000133"))
 USE = msgspec.structs.replace(CLAIM, announced=False)
+NO_ADVERT = Reason(ReasonKind.NO_ADVERT, ("3.61 s",))
+DISCARDING = f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"
 
 INPUTS = {
     Symbol.START: Start(),
@@ -93,8 +95,8 @@ INPUTS = {
 }
 
 
-def priorities(effects):
-    return [effect.priority for effect in effects if isinstance(effect, SendAdvert)]
+def timed_out(silence):
+    return Reason(ReasonKind.MASTER_TIMED_OUT, (HIGH, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
 
 
 def feed(machine, symbol):
@@ -109,42 +111,20 @@ def feed(machine, symbol):
 # -- the table --------------------------------------------------------------------------------------------------------
 
 
-def test_transition_table_is_consistent():
-    assert_table_consistent(VrrpMachine, {INIT}, VrrpState)
+def test_every_state_is_reachable_and_every_transition_works(monkeypatch):
+    assert_table_is_covered(monkeypatch, VrrpMachine, {INIT}, BUILDERS, feed)
     missing = set(itertools.product(VrrpState, INPUTS.keys() - {Symbol.START, Symbol.RECOVER})) - VrrpMachine.TRANSITIONS.keys()
     assert missing == {(FAULT, Symbol.FAIL)}, "every other input may arrive in any state"
 
 
-def test_every_transition_is_exercised(monkeypatch):
-    exercise_transitions(monkeypatch, VrrpMachine, BUILDERS, feed)
-
-
+ADVERTS = (advert_from(0), advert_from(200), advert_from(50))
+GROUP_COMMANDS = (GroupCommand(MASTER), GroupCommand(BACKUP))
 IGNORED = {
-    INIT: (
-        Stop(),
-        INPUTS[Symbol.EARLY_TAKEOVER],
-        failing("x"),
-        SetPriority(9),
-        advert_from(0),
-        advert_from(200),
-        advert_from(50),
-        GroupCommand(MASTER),
-        GroupCommand(BACKUP),
-        BeginFailover(),
-    ),
+    INIT: (Stop(), INPUTS[Symbol.EARLY_TAKEOVER], failing("x"), SetPriority(9), *ADVERTS, *GROUP_COMMANDS, BeginFailover()),
     BACKUP: (BeginFailover(), AllowPreemption(), failing(), object()),
     MASTER: (SetPriority(120), GroupCommand(MASTER), AllowPreemption()),
-    FAULT: (
-        SetPriority(9),
-        advert_from(0),
-        advert_from(200),
-        advert_from(50),
-        GroupCommand(MASTER),
-        GroupCommand(BACKUP),
-        BeginFailover(),
-        AllowPreemption(),
-    ),
-    LEAVING: (SetPriority(9), advert_from(0), GroupCommand(MASTER), GroupCommand(BACKUP), BeginFailover(), AllowPreemption()),
+    FAULT: (SetPriority(9), *ADVERTS, *GROUP_COMMANDS, BeginFailover(), AllowPreemption()),
+    LEAVING: (SetPriority(9), advert_from(0), *GROUP_COMMANDS, BeginFailover(), AllowPreemption()),
     HANDING_OVER: (SetPriority(9), advert_from(0), GroupCommand(MASTER), BeginFailover()),
 }
 
@@ -289,7 +269,7 @@ def test_missing_adverts_make_a_backup_master():
         Announce(5),
         Log("(VI_1) Receive advertisement timeout"),
         Log("(VI_1) Entering MASTER STATE"),
-        Transition(BACKUP, MASTER, because("elected after 3.61 s without an advert from another master")),
+        Transition(BACKUP, MASTER, NO_ADVERT),
         Log("(VI_1) setting VIPs."),
     ]
     assert (machine.master_address, machine.master_priority) == (OWN, 100)
@@ -301,15 +281,15 @@ RELEASED_VIP = f"master {HIGH} stepped down: planned failover, FAULT state, or i
 @pytest.mark.parametrize(
     ("adverts", "reason"),
     [
-        ([(200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
+        ([(200, HIGH)], timed_out("9 s")),
         ([(200, HIGH), (0, HIGH)], RELEASED_VIP),
         ([(0, HIGH)], RELEASED_VIP),
         ([(50, HIGH), (0, HIGH)], RELEASED_VIP),
-        ([(0, HIGH), (200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
+        ([(0, HIGH), (200, HIGH)], timed_out("9 s")),
         ([(0, HIGH), (50, HIGH)], f"preempted {HIGH} (lower priority 50)"),
         ([(200, LOW), (50, HIGH), (0, HIGH)], RELEASED_VIP),
-        ([(50, LOW), (200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
-        ([(200, HIGH), (0, LOW)], f"master {HIGH} timed out after 9 s: crash or network partition"),
+        ([(50, LOW), (200, HIGH)], timed_out("9 s")),
+        ([(200, HIGH), (0, LOW)], timed_out("9 s")),
     ],
 )
 def test_takeover_reason_distinguishes_priority_0_from_timeout(adverts, reason):
@@ -390,9 +370,7 @@ def test_equal_priority_warning_is_logged_once_per_peer():
 
 def test_a_backup_preempts_a_lower_master_by_ignoring_its_adverts():
     machine = backup()
-    assert machine.receive(advert_from(50), 1.0) == [
-        Log(f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"),
-    ]
+    assert machine.receive(advert_from(50), 1.0) == [Log(DISCARDING)]
     assert machine.receive(advert_from(50), 2.0) == []
     assert machine.deadline() == pytest.approx(3.609375)
 
@@ -420,9 +398,7 @@ def test_preempt_delay_tolerates_a_lower_master_for_that_long():
         assert machine.receive(advert_from(50), float(second)) == []
         assert machine.expire(second) == []
     assert machine.deadline() == pytest.approx(30 + 3.609375)
-    assert logs(machine.receive(advert_from(50), 31.0)) == [
-        f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"
-    ]
+    assert logs(machine.receive(advert_from(50), 31.0)) == [DISCARDING]
     machine.expire(33.61)
     assert machine.state is MASTER
 
@@ -442,23 +418,6 @@ def test_equal_priority_is_no_warning_if_trackers_of_both_nodes_fail(failing_mas
     machine.receive(SetPriority(200), 1.0)
     machine.receive(advert_from(1), 2.0)
     assert machine.waiting == (None if failing_master else "nopreempt")
-
-
-@pytest.mark.parametrize(("priority", "at", "due"), [(192, 2.0, 4.25), (64, 2.0, 4.75), (192, 4.5, 4.5)])
-def test_new_priority_changes_the_skew_time_of_the_current_wait(priority, at, due):
-    machine = backup()
-    machine.receive(advert_from(200), 1.0)
-    machine.receive(SetPriority(priority), at)
-    assert machine.deadline() == due
-
-
-@pytest.mark.parametrize("given", [INPUTS[Symbol.EARLY_TAKEOVER], StallDetected(3.0)])
-def test_new_priority_does_not_change_a_wait_without_skew_time(given):
-    machine = backup()
-    machine.receive(given, 3.5)
-    before = machine.deadline()
-    machine.receive(SetPriority(64), 3.5)
-    assert machine.deadline() == before
 
 
 def test_a_higher_master_ends_the_preempt_delay():
@@ -488,9 +447,7 @@ def test_a_lower_master_is_not_preempted_before_its_connections_are_synced():
         assert machine.receive(advert_from(50), float(second)) == []
         assert machine.expire(second) == []
     assert machine.receive(SetSynced(True), 19.5) == []
-    assert logs(machine.receive(advert_from(50), 20.0)) == [
-        f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"
-    ]
+    assert logs(machine.receive(advert_from(50), 20.0)) == [DISCARDING]
     machine.expire(19.0 + 3.61)
     assert machine.state is MASTER
 
@@ -692,17 +649,13 @@ def test_master_stays_on_equal_priority_from_lower_address():
     assert machine.state is MASTER
 
 
-@pytest.mark.parametrize(("own", "other", "state"), [("10.0.0.9", "10.0.0.10", BACKUP), ("9.9.9.9", "10.0.0.1", BACKUP)])
-def test_addresses_compare_as_numbers_not_as_text(own, other, state):
-    machine = master()
+@pytest.mark.parametrize(
+    ("own", "other", "priority"), [("10.0.0.9", "10.0.0.10", 100), ("9.9.9.9", "10.0.0.1", 100), (OWN, HIGH, 255)]
+)
+def test_master_with_the_numerically_lower_address_steps_down_even_as_owner(own, other, priority):
+    machine = master(priority=priority)
     machine.own_address = own
-    machine.receive(advert_from(100, other), 0.5)
-    assert machine.state is state
-
-
-def test_owner_with_lower_address_steps_down():
-    machine = master(priority=255)
-    machine.receive(advert_from(255, HIGH), 0.5)
+    machine.receive(advert_from(priority, other), 0.5)
     assert machine.state is BACKUP
 
 
@@ -728,12 +681,13 @@ def test_final_advert_is_sent_after_split_brain():
     assert machine.receive(advert_from(200), 1.6) == []
 
 
-def test_no_final_advert_if_new_master_has_announced():
+@pytest.mark.parametrize(("claim", "effects"), [(CLAIM, []), (USE, [SendAdvert(100)])])
+def test_only_an_announcement_of_the_new_master_cancels_the_final_advert(claim, effects):
     machine = master()
     machine.receive(advert_from(200), 0.5)
-    assert not any(isinstance(effect, SendAdvert) for effect in machine.receive(CLAIM, 0.501))
+    assert priorities(machine.receive(claim, 0.501)) == []
     assert machine.receive(advert_from(200), 1.5) == []
-    assert machine.expire(1.6) == []
+    assert machine.expire(1.5) == effects
 
 
 def test_final_advert_is_sent_after_recovery_from_fault():
@@ -762,13 +716,6 @@ def test_no_final_advert_after_fault_if_new_master_has_announced(at):
     for now, given in sorted([(2.0, failing()), (2.5, advert_from(200)), (at, CLAIM)], key=lambda each: each[0]):
         machine.receive(given, now)
     assert machine.expire(4.0) == []
-
-
-def test_use_of_vip_without_announcement_does_not_cancel_final_advert():
-    machine = master()
-    machine.receive(advert_from(200), 0.5)
-    machine.receive(VipClaimed("10.0.0.240", bytes(6), announced=False), 0.501)
-    assert machine.expire(1.5) == [SendAdvert(100)]
 
 
 def test_no_final_advert_while_master_is_stopping():
@@ -1006,7 +953,7 @@ def test_previous_master_in_fault_does_not_report_itself_as_master():
     assert (machine.master_address, machine.master_priority) == ("", 0)
     machine.receive(failing(), 2.0)
     machine.expire(5.61)
-    assert str(machine.reason) == "elected after 3.61 s without an advert from another master"
+    assert machine.reason == NO_ADVERT
 
 
 def test_wait_after_fault_uses_own_interval():
@@ -1155,12 +1102,8 @@ def test_a_version_3_backup_adopts_the_interval_of_its_master():
     assert machine.deadline() == pytest.approx(1.0 + 0.3609375)
     machine.receive(advert_from(200, version=3, interval=2.0), 1.1)
     assert machine.deadline() == pytest.approx(1.1 + 2 * 3.609375)
-
-
-def test_advertised_interval_of_0_still_gives_positive_timeout():
-    machine = backup(version=3)
-    machine.receive(advert_from(200, version=3, interval=0.0), 1.0)
-    assert machine.deadline() == pytest.approx(1.0 + 0.03609375)
+    machine.receive(advert_from(200, version=3, interval=0.0), 2.0)
+    assert machine.deadline() == pytest.approx(2.0 + 0.03609375), "an interval of 0 still gives a positive timeout"
 
 
 def test_a_version_2_backup_keeps_its_own_interval():
@@ -1198,7 +1141,7 @@ def test_member_withdraws_its_request_once_and_gives_timeout_as_reason_while_it_
     assert machine.expire(10.0) == [GroupRequest(requested=True)]
     machine.receive(Reconfigure(instance(), grouped=True), 10.0)
     machine.receive(GroupCommand(MASTER), 11.0)
-    assert str(machine.reason) == f"master {HIGH} timed out after 5 s: crash or network partition"
+    assert machine.reason == timed_out("5 s")
 
 
 @pytest.mark.parametrize("given", [Reconfigure(instance(), grouped=False), Restart("interface changed")])
@@ -1482,20 +1425,15 @@ def test_gap_does_not_extend_timeout_with_longer_intervals():
 def test_offer_is_sent_once_and_accepted_by_an_equal_priority_until_the_next_advert():
     accepted, expired = master(), master()
     for machine in (accepted, expired):
-        assert priorities([*machine.receive(OfferTakeover(2.0), 0.5), *machine.receive(OfferTakeover(2.0), 0.75)]) == [100, 0]
+        assert priorities(machine.receive(OfferTakeover(2.0), 0.5)) == [100, 0]
+        assert machine.receive(OfferTakeover(2.0), 0.75) == []
     assert (expired.deadline(), priorities(expired.expire(2.5))) == (2.5, [100])
     expired.receive(advert_from(100, LOW), 2.6)
-    assert any(line.endswith("100 after our priority 0") for line in logs(accepted.receive(advert_from(100, LOW), 1.0)))
+    assert any(
+        line.endswith("same priority 100 after our priority 0") for line in logs(accepted.receive(advert_from(100, LOW), 1.0))
+    )
     assert (accepted.state, accepted.is_offering, expired.state) == (BACKUP, False, MASTER)
-
-
-@pytest.mark.parametrize(("priority", "fails", "wait_s"), [(1, True, 2.4), (1, False, 156 / 256), (2, True, 156 / 256)])
-def test_backup_that_cannot_forward_lets_the_offer_of_a_last_resort_master_expire(priority, fails, wait_s):
-    machine = backup(preempt=False)
-    machine.preemption.plane_failing = fails
-    for each in (priority, 0):
-        machine.receive(advert_from(each), 1.0)
-    assert machine.deadline() == pytest.approx(1.0 + wait_s)
+    assert priorities(expired.receive(OfferTakeover(2.0), 3.0)) == [100, 0]
 
 
 @pytest.mark.parametrize("result_at", [3.0, 5.0])
@@ -1510,15 +1448,6 @@ def test_pending_tracker_postpones_preemption_without_restarting_the_wait(result
     machine.preemption.pending_tracker = ""
     machine.receive(advert_from(50), result_at)
     assert machine.deadline() == max(result_at, 3.609375)
-
-
-@pytest.mark.parametrize("change", [{}, {"back_at": 5.0}, {"peers": ()}, {"link": "eth1"}, {"build": backup}])
-def test_unicast_master_repeats_priority_0_once_after_a_short_loss_of_its_link(change):
-    machine, sent = change.get("build", master)(unicast_peers=change.get("peers", (HIGH,)), advert_interval_s=2.0), []
-    for down_at in (1.0, back_at := change.get("back_at", 4.9)):
-        machine.receive(SetFaults((Fault(FaultKind.INTERFACE_DOWN, change.get("link", "eth0")),)), down_at)
-        sent += priorities(machine.receive(failing(), back_at))
-    assert sent == ([] if change else [0])
 
 
 def test_router_that_takes_the_vips_back_ignores_an_advert_that_has_crossed_its_own():

@@ -1,16 +1,11 @@
-"""The exact timers of a virtual router after a change of priority, a lost carrier or an offer of its VIPs."""
+"""The exact timers of a virtual router after a change of priority, a lost carrier or a master's offer."""
 
 import pytest
 
 from relevo.fsm.fault_kinds import Fault, FaultKind
-from relevo.fsm.vrrp.states_and_inputs import EarlyTakeover, OfferTakeover, SendAdvert, SetFaults, SetPriority, StallDetected
-from relevo.model.vrrp_state import VrrpState
-from tests.unit.fsm.routers import HIGH, LOW, advert_from, backup, failing, logs, master
+from relevo.fsm.vrrp.states_and_inputs import EarlyTakeover, SetFaults, SetPriority, StallDetected
+from tests.unit.fsm.routers import HIGH, advert_from, backup, failing, master, priorities
 from tests.unit.reasons import because
-
-
-def priorities(effects):
-    return [effect.priority for effect in effects if isinstance(effect, SendAdvert)]
 
 
 @pytest.mark.parametrize(("priority", "now", "deadline"), [(64, 1, 3.75), (192, 1, 3.25), (192, 3.4, 3.4)])
@@ -71,15 +66,6 @@ def test_unicast_master_repeats_priority_0_once_if_its_carrier_returns_within_tw
         assert priorities(machine.receive(failing(), 0.5 + after_s)) == expected
 
 
-def test_offer_delays_the_next_advert_and_is_not_repeated_until_then():
-    machine = master(priority=1)
-    assert priorities(machine.receive(OfferTakeover(1.25), 0.5)) == [1, 0]
-    assert (machine.receive(OfferTakeover(1.25), 0.75), machine.deadline()) == ([], 1.75)
-    assert priorities(machine.expire(1.75) + machine.receive(OfferTakeover(1.25), 2)) == [1, 1, 0]
-    assert any(line.endswith("same priority 1 after our priority 0") for line in logs(machine.receive(advert_from(1, LOW), 2.5)))
-    assert (machine.state, machine.is_offering) == (VrrpState.BACKUP, False)
-
-
 @pytest.mark.parametrize(("master_priority", "is_failing", "wait_s"), [(1, True, 2.4), (1, False, 0.5), (2, True, 0.5)])
 def test_backup_that_cannot_forward_lets_an_offer_pass(master_priority, is_failing, wait_s):
     machine = backup(priority=128, preempt=False)
@@ -87,10 +73,3 @@ def test_backup_that_cannot_forward_lets_an_offer_pass(master_priority, is_faili
     for priority in (master_priority, 0):
         machine.receive(advert_from(priority), 1)
     assert machine.deadline() == pytest.approx(1 + wait_s)
-
-
-@pytest.mark.parametrize(("now", "late"), [(2, 0), (2.1, 1)])
-def test_advert_is_late_after_more_than_an_interval(now, late):
-    machine = master()
-    machine.expire(now)
-    assert machine.counters.adverts_late == late

@@ -20,12 +20,13 @@ class Recording(dict):
         return super().get(pair, default)
 
 
-def exercise_transitions(monkeypatch, kind, builders, feed):
+def assert_table_is_covered(monkeypatch, kind, start, builders, feed):
     """Bring a state machine of this ``kind`` into each state, feed it each symbol, and compare the result with the table.
 
     ``builders`` maps a state to a function that builds a state machine in it; ``feed`` delivers a symbol. Every pair in the table
-    must be exercised, and every other pair must raise.
+    must be exercised, and every other pair must raise. The table must also be consistent, starting from the states in ``start``.
     """
+    assert_table_consistent(kind, start, builders)
     table = Recording(kind.TRANSITIONS)
     monkeypatch.setattr(kind, "TRANSITIONS", table)
     exercised = set()

@@ -72,6 +72,13 @@ class Scenario:
         return {name.removesuffix(":80"): each.weight for name, each in self.servers().items()}
 
 
+def listing(*numbers, port=0):
+    """Return a scenario whose DNS source has listed these servers."""
+    scenario = Scenario()
+    scenario.deliver(found(*numbers, port=port))
+    return scenario
+
+
 def test_discovered_servers_use_the_template_and_join_the_static_ones():
     scenario = Scenario()
     assert scenario.weights() == {"10.0.0.9": 1}
@@ -105,8 +112,7 @@ def test_discovered_weight_overrides_the_template():
 
 @pytest.mark.parametrize("answer", ["no answer", (), found(1), tuple(FoundServer(f"10.0.0.{n}", 0, 0) for n in (1, 2, 3, 4))])
 def test_failing_or_shrinking_source_changes_nothing_and_warns_once(answer):
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     (line,) = scenario.deliver(answer)
     assert "keeping 4 servers" in line
     assert scenario.deliver(answer) == []
@@ -115,16 +121,14 @@ def test_failing_or_shrinking_source_changes_nothing_and_warns_once(answer):
 
 
 def test_reload_accepts_a_deferred_answer():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     scenario.deliver(())
     scenario.reload()
     assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 0, "10.0.0.3": 0, "10.0.0.4": 0}
 
 
 def test_a_reload_long_after_the_warning_accepts_nothing_and_warns_again():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     warning = scenario.deliver(())
     scenario.now = GUARD_WINDOW_S
     assert scenario.reload() == warning, "this reload is unrelated to the warning"
@@ -135,8 +139,7 @@ def test_a_reload_long_after_the_warning_accepts_nothing_and_warns_again():
 
 
 def test_reload_does_not_accept_a_superseded_answer():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     scenario.deliver(())
     scenario.deliver("Connection refused")
     assert scenario.reload() == []
@@ -144,8 +147,7 @@ def test_reload_does_not_accept_a_superseded_answer():
 
 
 def test_timer_does_not_accept_a_superseded_answer():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     scenario.deliver(found(5, 6, 7, 8))
     scenario.deliver("Connection refused")
     assert scenario.discovered.deadline() is None
@@ -154,8 +156,7 @@ def test_timer_does_not_accept_a_superseded_answer():
 
 
 def test_replacement_of_all_servers_is_accepted_after_a_delay():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     new, warning = scenario.deliver(found(5, 6))
     assert new == f"VS {NAME}: discovered 2 new servers"
     assert "the source replaces 4 of 4 servers" in warning
@@ -169,8 +170,7 @@ def test_replacement_of_all_servers_is_accepted_after_a_delay():
 
 
 def test_earlier_empty_answer_does_not_shorten_the_delay():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     scenario.deliver(())
     scenario.now = 10 * GUARD_WINDOW_S
     scenario.deliver(found(5, 6, 7, 8))
@@ -179,8 +179,7 @@ def test_earlier_empty_answer_does_not_shorten_the_delay():
 
 
 def test_the_only_server_can_move():
-    scenario = Scenario()
-    scenario.deliver(found(1))
+    scenario = listing(1)
     scenario.deliver(found(2))
     assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
     scenario.expire(GUARD_WINDOW_S)
@@ -189,8 +188,7 @@ def test_the_only_server_can_move():
 
 def test_deferred_additions_are_limited_to_the_maximum(monkeypatch):
     monkeypatch.setattr("relevo.node.discovery.service_state.MAX_DISCOVERED", 6)
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     scenario.deliver(found(5, 6, 7, 8))
     assert scenario.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in range(1, 7)}}
 
@@ -211,8 +209,7 @@ def test_servers_replaced_one_by_one_are_drained_immediately():
 
 
 def test_new_source_may_list_different_servers():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
+    scenario = listing(1, 2)
     scenario.deliver((), FILE)
     scenario.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
     scenario.deliver(found(3, 4), "consul http://127.0.0.1:8500 web")
@@ -220,8 +217,7 @@ def test_new_source_may_list_different_servers():
 
 
 def test_server_no_longer_listed_is_drained_then_removed():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
+    scenario = listing(1, 2)
     scenario.now = 10.0
     scenario.deliver(found(2))
     draining = scenario.servers()["10.0.0.1:80"]
@@ -234,8 +230,7 @@ def test_server_no_longer_listed_is_drained_then_removed():
 
 
 def test_draining_server_is_restored_when_it_is_listed_again():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
+    scenario = listing(1, 2)
     scenario.deliver(found(2))
     scenario.deliver(found(1, 2))
     assert scenario.weights()["10.0.0.1"] == 7
@@ -243,16 +238,14 @@ def test_draining_server_is_restored_when_it_is_listed_again():
 
 
 def test_server_listed_by_another_source_stays():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
+    scenario = listing(1, 2)
     scenario.deliver(found(1), FILE)
     scenario.deliver(found(2))
     assert scenario.weights()["10.0.0.1"] == 7
 
 
 def test_restart_restores_the_saved_servers():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
+    scenario = listing(1, 2)
     stored = msgspec.json.decode(
         msgspec.json.encode(scenario.discovered.saved_state()), type=dict[str, dict[str, tuple[FoundServer, ...]]]
     )
@@ -282,8 +275,7 @@ def test_other_ip_version_and_oversized_answers_are_ignored():
 
 
 def test_deferred_answer_still_adds_its_new_servers():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     assert scenario.deliver(found(5))[0] == f"VS {NAME}: discovered 1 new servers"
     assert scenario.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in (1, 2, 3, 4, 5)}}
 
@@ -311,8 +303,7 @@ def test_partial_answer_is_used_and_its_defect_is_logged_once():
 
 
 def test_empty_answer_logs_its_cause_and_is_accepted_by_a_reload():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
+    scenario = listing(1, 2)
     (line,) = scenario.deliver(PartialAnswer((), "no token"))
     assert f"{DNS}: no token; the source lists 0 servers instead of 2; run relevo reload within 5 minutes to accept this" in line
     scenario.reload()
@@ -320,21 +311,13 @@ def test_empty_answer_logs_its_cause_and_is_accepted_by_a_reload():
 
 
 def test_port_change_counts_as_the_same_server():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, port=8080))
+    scenario = listing(1, 2, port=8080)
     scenario.deliver(found(1, 2, port=9090))
-    assert scenario.weights() == {
-        "10.0.0.9": 1,
-        "10.0.0.1:9090": 7,
-        "10.0.0.2:9090": 7,
-        "10.0.0.1:8080": 0,
-        "10.0.0.2:8080": 0,
-    }
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1:9090": 7, "10.0.0.2:9090": 7, "10.0.0.1:8080": 0, "10.0.0.2:8080": 0}
 
 
 def test_confirming_reload_resets_the_peak():
-    scenario = Scenario()
-    scenario.deliver(found(*range(1, 9)))
+    scenario = listing(*range(1, 9))
     scenario.deliver(found(1, 2))
     scenario.reload()
     scenario.deliver(found(1))
@@ -342,8 +325,7 @@ def test_confirming_reload_resets_the_peak():
 
 
 def test_repeated_halving_is_deferred_until_the_peak_expires():
-    scenario = Scenario()
-    scenario.deliver(found(*range(1, 9)))
+    scenario = listing(*range(1, 9))
     scenario.now = 5.0
     scenario.deliver(found(1, 2, 3, 4))
     scenario.now = 10.0
@@ -360,8 +342,7 @@ def test_repeated_halving_is_deferred_until_the_peak_expires():
 
 
 def test_replaced_source_keeps_its_servers_until_the_new_one_responds():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     scenario.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
     assert scenario.weights()["10.0.0.1"] == 7
     (line,) = scenario.deliver((), "consul http://127.0.0.1:8500 web")
@@ -372,17 +353,16 @@ def test_replaced_source_keeps_its_servers_until_the_new_one_responds():
     assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7, "10.0.0.4": 0}
 
 
-def test_servers_of_a_replaced_source_survive_a_second_reload():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
-    scenario.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
-    scenario.reload()
-    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
+@pytest.mark.parametrize("source", [f"{DNS} every 5", "consul http://127.0.0.1:8500 web"])
+def test_servers_of_a_changed_or_replaced_source_survive_two_reloads(source):
+    scenario = listing(1, 2)
+    for edit in ((DNS, source), ()):
+        scenario.reload(*edit)
+        assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
 
 
 def test_new_virtual_server_gets_the_last_answer_of_its_source():
-    scenario = Scenario()
-    scenario.deliver(found(1))
+    scenario = listing(1)
     scenario.reload("192.0.2.1 80", "192.0.2.2 80")
     assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
 
@@ -397,16 +377,8 @@ def test_answer_applies_to_every_virtual_server_of_its_source():
     assert [len(service.real_servers) for service in services] == [2, 2]
 
 
-def test_changed_source_option_keeps_the_servers():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2))
-    scenario.reload("web.example.com", "web.example.com every 5")
-    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
-
-
 def test_dry_run_shows_the_result_without_applying_it():
-    scenario = Scenario()
-    scenario.deliver(found(1, 2, 3, 4))
+    scenario = listing(1, 2, 3, 4)
     scenario.deliver(found(1))
     (service,) = scenario.discovered.dry_run(scenario.configuration, 0.0).virtual_servers
     assert [each.weight for each in service.real_servers] == [1, 7, 0, 0, 0]

@@ -16,11 +16,11 @@ def subjects(registry):
 def test_problem_is_logged_when_raised_and_cleared_and_keeps_its_start_time():
     registry = ProblemRegistry()
     (line,) = registry.receive("alerts", FULL, 1.0)
-    assert (line.text, line.severity) == ("/run/events is not delivering events to its reader: full", Severity.WARNING)
+    assert (line.text, line.severity) == (f"/run/events {FULL.kind.sentence}: full", Severity.WARNING)
     assert registry.receive("alerts", RaiseProblem(FULL.kind, FULL.subject, "gone"), 2.0) == []
     assert [(problem.reason, problem.since_at) for problem in registry.active()] == [("gone", 1.0)]
     assert [line.text for line in registry.receive("alerts", CLEARED, 3.0)] == [
-        "Problem cleared: /run/events is not delivering events to its reader"
+        f"Problem cleared: /run/events {FULL.kind.sentence}"
     ]
     assert [raised for _, raised in registry.changes()] == [True, False]
     assert (registry.active(), registry.changes(), registry.receive("alerts", CLEARED, 4.0)) == ([], [], [])

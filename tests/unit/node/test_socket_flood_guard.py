@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from relevo.fsm.reporting import ClearProblem
 from relevo.model import Configuration, VrrpTransport
 from relevo.model.problem_kinds import Kind
@@ -13,6 +15,7 @@ from relevo.wire.vrrp import Envelope
 from tests.unit.node.vrrp.simulated_host import PEER, configuration_of, instance, machine, receive_advert, started, texts, wait
 
 MASTER, ROUTER = "10.0.0.2", "10.0.0.3"
+FLOOD_CLEARED = f"Problem cleared: V {Kind.ADVERTS_FLOOD.sentence}"
 
 
 def flood(guard: FloodGuard, count: int, at: float, *, sender: str = "") -> bool:
@@ -30,19 +33,17 @@ def test_useful_adverts_are_not_a_flood() -> None:
     assert guard.deadline is None
 
 
-def test_useless_packets_below_the_threshold_are_not_a_flood() -> None:
-    guard = FloodGuard()
-    assert not any(guard.count_packet("10.9.9.9", useful=False, trusted=tuple, now=n / (USELESS_PER_S - 10)) for n in range(5000))
-
-
-def test_expected_rate_raises_the_useless_packet_threshold() -> None:
-    guard = FloodGuard(1000.0)  # five hundred routers, whose lower-priority master sends until they take over
-    assert not any(guard.count_packet(ROUTER, useful=False, trusted=tuple, now=n / 1000) for n in range(5000))
-
-
-def test_expected_rate_raises_the_per_sender_threshold() -> None:
-    guard = FloodGuard(1000.0)
-    assert not any(guard.count_packet(ROUTER, useful=True, trusted=tuple, now=n / (SENDER_PER_S + 900)) for n in range(9000))
+@pytest.mark.parametrize(
+    ("expected_per_s", "useful", "per_s"),
+    [
+        (0.0, False, USELESS_PER_S - 10),
+        (1000.0, False, 1000),  # five hundred routers, whose lower-priority master sends until they take over
+        (1000.0, True, SENDER_PER_S + 900),
+    ],
+)
+def test_packets_below_the_threshold_plus_the_expected_rate_are_not_a_flood(expected_per_s, useful, per_s) -> None:
+    guard = FloodGuard(expected_per_s)
+    assert not any(guard.count_packet(ROUTER, useful=useful, trusted=tuple, now=n / per_s) for n in range(9000))
 
 
 def test_trusted_and_known_senders_are_read_during_a_flood() -> None:
@@ -136,7 +137,7 @@ def test_flooded_backup_stays_backup_and_receives_its_master():
     for _ in range(12):
         wait(host, 1.0)
         receive_advert(host, 200)
-    assert [line for line in texts(host) if "flood" in line][1:] == ["Problem cleared: V is receiving a flood of VRRP adverts"]
+    assert [line for line in texts(host) if "flood" in line][1:] == [FLOOD_CLEARED]
     assert machine(host).state is VrrpState.BACKUP
 
 
@@ -148,7 +149,7 @@ def test_adverts_of_a_followed_lower_priority_master_do_not_prolong_a_flood():
         receive_advert(host, 50)
         wait(host, 1.0)
     assert machine(host).state is VrrpState.BACKUP
-    assert texts(host)[-1] == "Problem cleared: V is receiving a flood of VRRP adverts"
+    assert texts(host)[-1] == FLOOD_CLEARED
 
 
 def test_flooded_master_steps_down_for_a_sampled_higher_priority_advert():

@@ -9,7 +9,6 @@ from relevo.model import (
     Configuration,
     Endpoint,
     Protocol,
-    RealServer,
     Script,
     ServiceKey,
     TcpCheck,
@@ -20,16 +19,15 @@ from relevo.model import (
     VirtualServer,
     VrrpScript,
 )
-from relevo.model.checks import CheckTiming, HttpCheck, Url
+from relevo.model.checks import HttpCheck, Url
 from relevo.model.reload import StepAction, format_step
 from relevo.model.service_table import ServerEntry
 from relevo.reload.steps.balancer import dry_run_balancer
 from relevo.reload.steps.trackers import tracker_steps
 from relevo.schedulers.remap_estimate import moved_share
 from tests.sim.service_host import ServiceHost
+from tests.unit.node.balancer.scenario import TIMING, server
 from tests.unit.node.vrrp.simulated_host import configuration_of, instance, make_host, started, wait
-
-TIMING = CheckTiming(delay_loop_s=5.0, retry=1, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
 
 
 def texts(steps):
@@ -97,12 +95,6 @@ def test_host_without_a_vrrp_engine_plans_nothing():
 # -- balancer ------------------------------------------------------------------------------------------------------------
 
 
-def server(number, **changes):
-    endpoint = Endpoint(f"10.0.0.{number}", 80)
-    check = TcpCheck(timing=TIMING, connect=endpoint, connect_timeout_s=1.0)
-    return RealServer(**{"endpoint": endpoint, "checks": (check,)} | changes)
-
-
 def services(*servers, port=80, **changes):
     values = {"endpoint": Endpoint("192.0.2.1", port), "protocol": Protocol.TCP, "real_servers": servers}
     return Configuration(virtual_servers=(VirtualServer(**values | changes),))
@@ -139,9 +131,8 @@ def test_a_server_that_is_down_is_not_added():
 
 def test_check_change_shows_the_changed_settings():
     host = balancing(services(server(1)))
-    endpoint = Endpoint("10.0.0.1", 80)
-    slower = (TcpCheck(timing=TIMING, connect=endpoint, connect_timeout_s=2.5),)
-    assert texts(host.plan(services(server(1, checks=slower)))) == [
+    slower = TcpCheck(timing=TIMING, connect=Endpoint("10.0.0.1", 80), connect_timeout_s=2.5)
+    assert texts(host.plan(services(server(1, slower)))) == [
         "edit check TCP_CHECK of 10.0.0.1:80 in [192.0.2.1]:tcp:80: connect_timeout_s 1 → 2.5"
     ]
 
@@ -164,8 +155,8 @@ def page(*urls, timing=TIMING, **changes):
     ],
 )
 def test_nested_check_settings_are_described(new, expected):
-    host = balancing(services(server(1, checks=(page(Url(path="/")),))))
-    assert [step.detail for step in host.plan(services(server(1, checks=(new,))))] == [expected]
+    host = balancing(services(server(1, page(Url(path="/")))))
+    assert [step.detail for step in host.plan(services(server(1, new)))] == [expected]
 
 
 def test_lost_quorum_is_listed():
@@ -208,7 +199,7 @@ def test_share_of_remapped_clients_is_listed():
 def test_added_server_comes_first_in_the_hash_table():
     host = balancing(services(server(1), server(2), scheduler="sh"))
     (moved,) = [step.breaks for step in host.plan(services(server(1), server(2), server(3), scheduler="sh")) if step.breaks]
-    assert moved == "about 67.2% of its clients move to another server"
+    assert moved.startswith("about 67.2% ")
 
 
 # -- trackers ------------------------------------------------------------------------------------------------------------

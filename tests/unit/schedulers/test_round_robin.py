@@ -9,12 +9,24 @@ from hypothesis import strategies as st
 from tests.unit.schedulers.fake_servers import Pool
 
 
-def test_newest_server_is_picked_first():
-    assert Pool("rr", 1, 1, 1).picks(9) == "CBACBACBA"
+@pytest.mark.parametrize("weights", [(1, 1, 1), (1, 50, 3)])
+def test_newest_server_is_picked_first_whatever_its_weight(weights):
+    assert Pool("rr", *weights).picks(9) == "CBACBACBA"
 
 
-def test_the_size_of_a_weight_does_not_matter():
-    assert Pool("rr", 1, 50, 3).picks(6) == "CBACBA"
+@pytest.mark.parametrize(
+    ("servers", "before", "removed", "after"),
+    [
+        pytest.param(4, "DC", "C", "BADB", id="the predecessor of the last pick takes its place"),
+        pytest.param(3, "C", "C", "BAB", id="the first server: restart at the head"),
+        pytest.param(4, "DC", "D", "BAC", id="another server: the position is kept"),
+    ],
+)
+def test_position_after_a_server_is_removed(servers, before, removed, after):
+    pool = Pool("rr", *[1] * servers)
+    assert pool.picks(len(before)) == before
+    pool.remove(removed)
+    assert pool.picks(len(after)) == after
 
 
 def test_excluded_servers_are_skipped():
@@ -40,34 +52,6 @@ def test_an_added_server_waits_for_the_next_round():
     assert pool.picks(5) == "BADCB"
 
 
-def test_when_the_last_pick_is_removed_its_predecessor_takes_its_place():
-    pool = Pool("rr", 1, 1, 1, 1)
-    assert pool.picks(2) == "DC"
-    pool.remove("C")
-    assert pool.picks(4) == "BADB"
-
-
-def test_removing_the_first_server_restarts_at_the_head():
-    pool = Pool("rr", 1, 1, 1)
-    assert pool.pick() == "C"
-    pool.remove("C")
-    assert pool.picks(3) == "BAB"
-
-
-def test_removing_another_server_keeps_the_position():
-    pool = Pool("rr", 1, 1, 1, 1)
-    assert pool.picks(2) == "DC"
-    pool.remove("D")
-    assert pool.picks(3) == "BAC"
-
-
-def test_weight_change_keeps_the_position():
-    pool = Pool("rr", 1, 1, 1)
-    assert pool.picks(2) == "CB"
-    pool.edit("C", 9)
-    assert pool.picks(2) == "AC"
-
-
 @given(st.lists(st.integers(0, 3), min_size=1, max_size=8), st.integers(0, 40))
 def test_picks_cycle_through_the_eligible_servers(weights, number):
     names = [name for name, weight in zip("ABCDEFGH", weights, strict=False) if weight][::-1]
@@ -88,25 +72,22 @@ def test_switching_to_wrr_starts_at_the_highest_weight():
     assert pool.picks(12) == "CCBCBA" * 2
 
 
-def test_an_edit_begins_at_the_head_but_does_not_restart_the_cycle():
-    pool = Pool("wrr", 1, 2, 3)
-    assert pool.picks(4) == "CBAC"  # the pass at threshold 3
-    pool.edit("A", 3)
-    assert pool.picks(8) == "CACBACBA"
-
-
-def test_an_edit_below_the_threshold_restarts_at_the_new_ceiling():
-    pool = Pool("wrr", 1, 2, 3)
-    assert pool.picks(4) == "CBAC"
-    pool.edit("C", 1)
-    assert pool.picks(6) == "BCBABC"
-
-
-def test_edit_that_introduces_a_common_factor_rounds_the_threshold():
-    pool = Pool("wrr", 4, 11)
-    assert pool.picks(8) == "BABBBBBB"  # the threshold is 6
-    pool.edit("B", 12)
-    assert pool.picks(7) == "BBABBBA"  # the thresholds are 5, 1, 9, 5 and 1
+@pytest.mark.parametrize(
+    ("scheduler", "weights", "before", "edit", "after"),
+    [
+        pytest.param("rr", (1, 1, 1), "CB", ("C", 9), "AC", id="rr keeps the position"),
+        # The last pick is in the pass at threshold 3.
+        pytest.param("wrr", (1, 2, 3), "CBAC", ("A", 3), "CACBACBA", id="begins at the head but does not restart the cycle"),
+        pytest.param("wrr", (1, 2, 3), "CBAC", ("C", 1), "BCBABC", id="below the threshold: restarts at the new ceiling"),
+        # The threshold is 6 before the edit, and then 5, 1, 9, 5 and 1.
+        pytest.param("wrr", (4, 11), "BABBBBBB", ("B", 12), "BBABBBA", id="a new common factor rounds the threshold"),
+    ],
+)
+def test_position_after_a_weight_changes(scheduler, weights, before, edit, after):
+    pool = Pool(scheduler, *weights)
+    assert pool.picks(len(before)) == before
+    pool.edit(*edit)
+    assert pool.picks(len(after)) == after
 
 
 def test_weight_of_a_removed_server_does_not_affect_the_step():

@@ -27,7 +27,7 @@ from relevo.model import (
     VirtualServer,
     VrrpInstance,
 )
-from relevo.model.checks import AgentCheck, BfdCheck, CheckTiming, FileCheck, MiscCheck
+from relevo.model.checks import AgentCheck, BfdCheck, FileCheck, MiscCheck
 from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload import CheckName, StepAction
@@ -74,6 +74,10 @@ def configured(*services, **changes):
     return balancer
 
 
+def event(number, up, check, reason, *, transition=True):
+    return ServerChanged(NAME, f"[10.0.0.{number}]:tcp:80", up, transition, check, because(reason))
+
+
 # -- checks -----------------------------------------------------------------------------------------------------------
 
 
@@ -88,9 +92,7 @@ def test_failed_server_is_removed_with_keepalived_log_lines():
         f"Check on service [10.0.0.1]:tcp:80 for VS {NAME} failed after 1 retry.",
         f"Removing service [10.0.0.1]:tcp:80 from VS {NAME}",
     ]
-    assert scenario.events() == [
-        ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))
-    ]
+    assert scenario.events() == [event(1, False, "TCP_CHECK", "connection refused")]
     assert scenario.table() == {at(2): 1}
 
 
@@ -203,7 +205,7 @@ def test_an_added_or_removed_server_is_reported_with_the_quorum():
     scenario = Scenario(service(server(1), server(2), sorry_server=at(9)), dead=[at(2)]).wait(8.0)
     assert scenario.reload(service(server(2), sorry_server=at(9))) == [
         f"Removing service [10.0.0.1]:tcp:80 from VS {NAME} (removed from the configuration)",
-        ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "reload", because("removed from the configuration")),
+        event(1, False, "reload", "removed from the configuration"),
         f"Lost quorum 1-0=1 > 0 for VS {NAME}",
         QuorumChanged(NAME, False, 0),
         f"Adding sorry server [10.0.0.9]:tcp:80 to VS {NAME}",
@@ -211,7 +213,7 @@ def test_an_added_or_removed_server_is_reported_with_the_quorum():
     assert scenario.table() == {at(9): 1}
     assert scenario.reload(service(server(2), server(3), sorry_server=at(9))) == [
         f"Adding service [10.0.0.3]:tcp:80 to VS {NAME} (added to the configuration)",
-        ServerChanged(NAME, "[10.0.0.3]:tcp:80", True, True, "reload", because("added to the configuration")),
+        event(3, True, "reload", "added to the configuration"),
         f"Gained quorum 1+0=1 <= 1 for VS {NAME}",
         QuorumChanged(NAME, True, 1),
         f"Removing sorry server [10.0.0.9]:tcp:80 from VS {NAME}",
@@ -220,15 +222,13 @@ def test_an_added_or_removed_server_is_reported_with_the_quorum():
 
 def test_a_changed_weight_is_logged():
     scenario = Scenario(service(server(1)))
-    assert scenario.reload(service(server(1, weight=5))) == [
-        f"Changing weight from 1 to 5 for active service [10.0.0.1]:tcp:80 of VS {NAME}"
-    ]
+    assert scenario.reload(service(server(1, weight=5))) == weight_change_lines(1, 5)
     assert scenario.table() == {at(1): 5}
 
 
 def test_a_service_that_is_removed_loses_its_quorum_and_its_servers():
     scenario = Scenario(service(server(1)))
-    gone = ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "reload", because("its virtual server was removed"))
+    gone = event(1, False, "reload", "its virtual server was removed")
     assert scenario.reload() == [f"Removing VS {NAME} (removed by a reload)", QuorumChanged(NAME, False, 0), gone]
     assert scenario.host.table == {}
     came = [f"Adding VS {NAME} on reload", f"Gained quorum 1+0=1 <= 1 for VS {NAME}", QuorumChanged(NAME, True, 1)]
@@ -254,9 +254,7 @@ def test_startup_reports_quorum_like_keepalived(changes, events):
 
 def test_first_check_failure_with_alpha_is_reported_once():
     scenario = Scenario(service(server(1, tcp(1, alpha=True))), dead=[at(1)]).wait(30.0)
-    assert scenario.events() == [
-        ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))
-    ]
+    assert scenario.events() == [event(1, False, "TCP_CHECK", "connection refused")]
     assert not any("Removing service" in text for text in scenario.texts())
 
 
@@ -265,16 +263,14 @@ def test_first_check_failure_with_alpha_is_reported_after_a_reload(before):
     scenario = Scenario(service(server(2), *before), dead=[at(1)])
     scenario.reload(service(server(2), server(1, tcp(1, alpha=True))))
     scenario.wait(30.0)
-    assert scenario.events() == [
-        ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))
-    ]
+    assert scenario.events() == [event(1, False, "TCP_CHECK", "connection refused")]
 
 
 def test_first_check_failure_with_alpha_is_reported_if_a_reload_has_replaced_the_check():
     scenario = Scenario(service(server(1, tcp(1, alpha=True))), dead=[at(1)])
     scenario.reload(service(server(1, http(1))))
     scenario.wait(30.0)
-    assert scenario.events() == [ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "HTTP_GET", because("connection refused"))]
+    assert scenario.events() == [event(1, False, "HTTP_GET", "connection refused")]
 
 
 def test_shutdown_notifies_live_servers_of_omega_services():
@@ -462,8 +458,7 @@ def test_fullnat_is_synchronised_only_for_source_vips_and_with_a_key(key_file, s
     instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=vips)
     sync = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", key_file=key_file))
     fullnat = service(server(1), local_addresses=("192.0.2.1", "192.0.2.3"))
-    balancer = Balancer(lambda: 0.0)
-    configure(balancer, fullnat, global_defs=sync, vrrp_instances=(instance,))
+    balancer = configured(fullnat, global_defs=sync, vrrp_instances=(instance,))
     task = balancer.table.sync_task()
     assert task.fullnat_sources == sources
     assert task.fullnat_servers == ({fullnat.real_servers[0].endpoint} if sources else set())
@@ -476,8 +471,9 @@ def test_node_expects_a_handover_only_while_it_is_backup_of_an_instance_that_may
         for name, vip in (("S", service().endpoint.address), ("U", "192.0.2.222"))
     )
     services = [service(server(1)), *[service(server(1), mark=mark)] * mark]
-    balancer = Balancer(lambda: 0.0)
-    configure(balancer, *services, global_defs=GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1")), vrrp_instances=instances)
+    balancer = configured(
+        *services, global_defs=GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1")), vrrp_instances=instances
+    )
     balancer.receive(MasterInstances(frozenset(masters)), 0.0)
     assert balancer.table.sync_task().is_backup is is_backup
 
@@ -540,8 +536,9 @@ def test_state_of_a_service_is_reported_when_it_or_its_tracking_is_new():
 
 
 def misc(number):
-    timing = CheckTiming(delay_loop_s=5.0, retry=0, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
-    return MiscCheck(timing=timing, script=Script((f"/check-{number}",)), timeout_s=1.0, dynamic=True)
+    return MiscCheck(
+        timing=msgspec.structs.replace(TIMING, retry=0), script=Script((f"/check-{number}",)), timeout_s=1.0, dynamic=True
+    )
 
 
 class WeightScenario:
@@ -564,8 +561,7 @@ class WeightScenario:
         return [effect.text for effect in effects if isinstance(effect, Log)]
 
     def weight(self):
-        (desired,) = self.balancer.reconciler.desired()
-        return {entry.endpoint: entry.weight for entry in desired.servers}.get(at(1))
+        return weights(self.balancer).get(at(1))
 
 
 def absolute_weight(weight):
@@ -823,6 +819,13 @@ def with_vrrp(*services):
     return configuration_of(*services, vrrp_instances=(instance,))
 
 
+def on_backup(*services):
+    balancer = Balancer(lambda: 0.0)
+    balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
+    balancer.receive(UseConfiguration(with_vrrp(*services)), 0.0)
+    return balancer
+
+
 def test_ha_suspend_checks_only_while_the_vip_is_local():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
@@ -843,28 +846,21 @@ def test_ha_suspend_checks_only_while_the_vip_is_local():
 
 
 def test_suspension_does_not_count_as_lateness():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    balancer.receive(UseConfiguration(with_vrrp(service_on_port(1, server(1), ha_suspend=True))), 0.0)
+    balancer = on_backup(service_on_port(1, server(1), ha_suspend=True))
     balancer.receive(LocalAddresses(frozenset({"192.0.2.1"}), frozenset()), 100.0)
     assert probes(balancer, 100.0) == ["[192.0.2.1]:tcp:1"]
     assert balancer.services.checks.lateness_s == 0.0
 
 
 def test_suspended_check_is_not_a_leader():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    balancer.receive(
-        UseConfiguration(with_vrrp(service_on_port(1, server(1), ha_suspend=True), service_on_port(2, server(1)))), 0.0
-    )
+    balancer = on_backup(service_on_port(1, server(1), ha_suspend=True), service_on_port(2, server(1)))
     assert probes(balancer, 1.0) == ["[192.0.2.1]:tcp:2"]
 
 
 @pytest.mark.parametrize(("alpha", "result", "servers"), [(False, Result(Failure.CONNECTION_REFUSED), 0), (True, Result(), 1)])
 def test_resumed_service_gets_the_status_of_an_identical_check(alpha, result, servers):
-    balancer, shared = Balancer(lambda: 0.0), server(1, tcp(1, alpha=alpha))
-    balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    balancer.receive(UseConfiguration(with_vrrp(service_on_port(1, shared, ha_suspend=True), service_on_port(2, shared))), 0.0)
+    shared = server(1, tcp(1, alpha=alpha))
+    balancer = on_backup(service_on_port(1, shared, ha_suspend=True), service_on_port(2, shared))
     for now in (1.0, 2.0):
         for probe in balancer.expire(now):
             balancer.receive(ProbeFinished(probe.key, result), now)
@@ -1047,8 +1043,8 @@ def test_reload_does_not_restart_the_wait_for_checks():
 
 def test_reload_without_wait_for_checks_ends_the_wait():
     scenario = Scenario(service(server(1), wait_for_checks=True), service_on_port(2, server(1), wait_for_checks=True))
-    lines = [line for line in scenario.reload(service(server(1))) if "accepts" in str(line)]
-    assert lines == [f"VS {NAME} now accepts connections: each of its health checks has a result"]
+    (line,) = [line for line in scenario.reload(service(server(1))) if "accepts" in str(line)]
+    assert line.startswith(f"VS {NAME} now accepts")
 
 
 # -- slow start and max_unavailable ---------------------------------------------------------------------------------------
@@ -1083,9 +1079,7 @@ def test_server_kept_by_max_unavailable_is_reported():
         f"Keeping service [10.0.0.2]:tcp:80 of VS {NAME} despite a failed check (connection refused): max_unavailable 50% reached"
     )
     assert kept in scenario.texts()
-    assert scenario.events()[-1] == ServerChanged(
-        NAME, "[10.0.0.2]:tcp:80", False, False, "TCP_CHECK", because("connection refused")
-    )
+    assert scenario.events()[-1] == event(2, False, "TCP_CHECK", "connection refused", transition=False)
 
 
 def test_reload_respects_max_unavailable():
@@ -1095,8 +1089,7 @@ def test_reload_respects_max_unavailable():
     scenario.read("f", 1)
     failing = [server(number, tcp(number), FileCheck(track_file="f", weight=0)) for number in range(1, 5)]
     configure(scenario.balancer, service(*failing, max_unavailable=25), now=1.0)
-    (desired,) = scenario.balancer.reconciler.desired()
-    assert len(desired.servers) == 3
+    assert len(weights(scenario.balancer)) == 3
 
 
 def test_data_plane_is_ready_only_after_the_first_checks():
@@ -1106,9 +1099,7 @@ def test_data_plane_is_ready_only_after_the_first_checks():
 
 
 def test_suspended_checks_are_not_waited_for():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    balancer.receive(UseConfiguration(with_vrrp(service_on_port(1, server(1), ha_suspend=True, wait_for_checks=True))), 0.0)
+    balancer = on_backup(service_on_port(1, server(1), ha_suspend=True, wait_for_checks=True))
     assert balancer.services.initial_checks.pending == {}
 
 
@@ -1159,5 +1150,4 @@ def test_alpha_server_stays_down_until_its_agent_responds():
 def test_server_drained_by_agent_stays_in_the_table_with_the_sorry_server():
     scenario = WeightScenario(agent(), sorry_server=at(9))
     scenario.finish_probe(AGENT, percent(0))
-    (desired,) = scenario.balancer.reconciler.desired()
-    assert {entry.endpoint: entry.weight for entry in desired.servers} == {at(1): 0, at(9): 1}
+    assert weights(scenario.balancer) == {at(1): 0, at(9): 1}

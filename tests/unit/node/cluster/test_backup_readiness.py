@@ -3,10 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
+from relevo.fsm.check import Failure, Result
 from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import HostReadiness, Readiness
-from relevo.model.reason import Reason
-from relevo.model.snapshot import UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.snapshot import TrackerSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from relevo.node.cluster.backup_readiness import (
     differs_from_healthy_master,
     equals_its_peers,
@@ -14,6 +15,7 @@ from relevo.node.cluster.backup_readiness import (
     may_preempt,
     readiness_of,
 )
+from relevo.node.cluster.local_service import local_service
 from relevo.observe import health
 from relevo.observe.cluster_nodes import Role, cluster_nodes
 from relevo.observe.service_problems import with_critical_problems
@@ -85,6 +87,14 @@ def test_only_known_failures_are_reported_as_unserved():
 )
 def test_failover_is_refused_only_if_the_peer_serves_less(own, peers, expected):
     assert objection(cluster(own, *peers)) == expected
+
+
+@pytest.mark.parametrize(("failure", "names_failure"), [(Failure.WRONG_ROLE, False), (Failure.QUERY_FAILED, True)])
+def test_summary_of_the_local_service_gives_only_the_detail_of_another_role(failure, names_failure):
+    result = Result(failure, "replica")
+    finding = Reason(ReasonKind.CHECK_FAILED, ("MYSQL_CHECK", "127.0.0.1:3306", result.reason))
+    tracker = TrackerSnapshot(kind="script", name="S", weight=0, value=0, finding=finding)
+    assert local_service(node(**router(trackers=(tracker,)))).reason == (str(result.reason) if names_failure else "replica")
 
 
 def test_failover_relies_on_a_notify_script_only_if_one_has_removed_the_obstacle_before():

@@ -15,7 +15,7 @@ from relevo.model import (
 )
 from relevo.model.bfd import BfdSession
 from relevo.node.vrrp.effects import WatchAddresses
-from relevo.node.vrrp.inputs import BfdReceived, InterfaceAddress
+from relevo.node.vrrp.inputs import BfdReceived, InterfaceAddress, PacketReceived
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
@@ -37,26 +37,31 @@ def configuration_of(*instances, groups=()):
     return Configuration(vrrp_instances=instances, sync_groups=groups)
 
 
-def make_host(*links):
-    simulation = Simulation()
-    host = Host("a", simulation)
-    for number, name in enumerate(links or ("eth0", "eth1")):
-        link = host.kernel.add_link(name)
-        host.attach(name, name)
-        host.kernel.add(InterfaceAddress(link.index, f"10.0.{number}.1", 24))
+def make_host(*links, name="a", number=1, simulation=None):
+    """Return a host with the address 10.0.N.``number`` on its Nth link."""
+    host = Host(name, simulation or Simulation())
+    for network, link_name in enumerate(links or ("eth0", "eth1")):
+        link = host.kernel.add_link(link_name)
+        host.attach(link_name, link_name)
+        host.kernel.add(InterfaceAddress(link.index, f"10.0.{network}.{number}", 24))
     return host
 
 
 def on_one_segment(count):
-    simulation, hosts = Simulation(), []
-    for number in range(1, count + 1):
-        host = Host(f"h{number}", simulation)
-        for network, name in enumerate(("eth0", "eth1")):
-            link = host.kernel.add_link(name)
-            host.attach(name, name)
-            host.kernel.add(InterfaceAddress(link.index, f"10.0.{network}.{number}", 24))
-        hosts.append(host)
+    simulation = Simulation()
+    return [make_host(name=f"h{number}", number=number, simulation=simulation) for number in range(1, count + 1)]
+
+
+def start_pair(hosts, seconds, **settings):
+    """Start two hosts with the priorities 150 and 100, and run them for this long."""
+    for host, priority in zip(hosts, (150, 100), strict=True):
+        host.start(configuration_of(instance(priority=priority, **settings)))
+    wait(hosts[0], seconds)
     return hosts
+
+
+def states(hosts):
+    return [machine(host).state for host in hosts]
 
 
 def started(*instances, groups=(), settle=5.0, **options):
@@ -78,9 +83,20 @@ def texts(host):
     return [line.text for line in host.log]
 
 
-def receive_advert(host, priority, *, source=PEER, vrid=51):
-    advert = Advert(2, vrid, priority, 1.0, ("10.0.0.9",))
-    host.deliver("eth0", source, "224.0.0.18", wire.encode(advert, source, "224.0.0.18"))
+def advert_packet(priority, *, source=PEER, vrid=51, vip=VIP.address, ttl=255):
+    """Return the input for a multicast advert on the socket of the instance V."""
+    payload = wire.encode(Advert(2, vrid, priority, 1.0, (vip,)), source, "224.0.0.18")
+    return PacketReceived(frozenset(("V",)), payload, wire.Envelope(source, "224.0.0.18", ttl))
+
+
+def receive_advert(host, priority, *, source=PEER, **fields):
+    host.deliver("eth0", source, "224.0.0.18", advert_packet(priority, source=source, **fields).payload)
+
+
+def set_link(host, name, *, up):
+    """Change the state of a link, and let the engine observe it."""
+    host.kernel.set_up(name, up)
+    host.observe()
 
 
 SESSION = BfdSession(name="B", neighbour="10.0.0.3")

@@ -24,7 +24,10 @@ from tests.unit.node.vrrp.simulated_host import (
     machine,
     on_one_segment,
     receive_advert,
+    set_link,
+    start_pair,
     started,
+    states,
     texts,
     wait,
     with_session,
@@ -138,8 +141,8 @@ def test_a_missing_source_address_is_a_fault_where_it_is_tracked_or_must_receive
     assert machine(started(instance(source_address=PEER, **changes))).state is VrrpState.FAULT
 
 
-@pytest.mark.parametrize(("track_src_ip", "states"), [(False, ["MASTER", "BACKUP"]), (True, ["FAULT", "MASTER"])])
-def test_unicast_master_keeps_advertising_without_its_source_address_unless_it_is_tracked(track_src_ip, states):
+@pytest.mark.parametrize(("track_src_ip", "expected"), [(False, ["MASTER", "BACKUP"]), (True, ["FAULT", "MASTER"])])
+def test_unicast_master_keeps_advertising_without_its_source_address_unless_it_is_tracked(track_src_ip, expected):
     hosts = on_one_segment(2)
     for host, priority, own, peer in zip(hosts, (150, 100), ("10.0.0.1", PEER), (PEER, "10.0.0.1"), strict=True):
         unicast = instance(priority=priority, source_address=own, unicast_peers=(peer,), track_src_ip=track_src_ip)
@@ -148,18 +151,15 @@ def test_unicast_master_keeps_advertising_without_its_source_address_unless_it_i
     hosts[0].kernel.flush("eth0")
     hosts[0].observe()
     wait(hosts[0], 10.0)
-    assert [machine(host).state for host in hosts] == states
+    assert states(hosts) == expected
 
 
 def test_master_that_loses_its_only_address_sends_priority_zero_from_it():
-    hosts = on_one_segment(2)
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority)))
-    wait(hosts[0], 5.0)
+    hosts = start_pair(on_one_segment(2), 5.0)
     hosts[0].kernel.flush("eth0")
     hosts[0].observe()
     wait(hosts[0], 0.62)  # the skew time
-    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
+    assert states(hosts) == [VrrpState.FAULT, VrrpState.MASTER]
 
 
 def test_unicast_master_repeats_priority_zero_after_a_short_carrier_loss():
@@ -168,10 +168,9 @@ def test_unicast_master_repeats_priority_zero_after_a_short_carrier_loss():
         host.start(configuration_of(instance(priority=priority, unicast_peers=(peer,))))
     wait(hosts[0], 5.0)
     for up, seconds in ((False, 0.5), (True, 0.62)):  # the second wait is the skew time
-        hosts[0].kernel.set_up("eth0", up)
-        hosts[0].observe()
+        set_link(hosts[0], "eth0", up=up)
         wait(hosts[0], seconds)
-    assert [machine(host).state for host in hosts] == [VrrpState.BACKUP, VrrpState.MASTER]
+    assert states(hosts) == [VrrpState.BACKUP, VrrpState.MASTER]
 
 
 def test_promote_secondaries_follows_the_configuration():
@@ -191,8 +190,8 @@ def start_with_weighted_tracker(host, kind=TrackerKind.SCRIPT):
 
 
 @pytest.mark.parametrize("kind", [TrackerKind.SCRIPT, TrackerKind.VIRTUAL_SERVER])
-@pytest.mark.parametrize(("value", "states"), [(0, ["BACKUP"]), (1, ["BACKUP", "MASTER"])])
-def test_preemption_waits_for_the_first_result_of_a_weighted_tracker(kind, value, states):
+@pytest.mark.parametrize(("value", "reported"), [(0, ["BACKUP"]), (1, ["BACKUP", "MASTER"])])
+def test_preemption_waits_for_the_first_result_of_a_weighted_tracker(kind, value, reported):
     master, starting = on_one_segment(2)
     master.start(configuration_of(instance()))
     wait(master, 5.0)
@@ -201,7 +200,7 @@ def test_preemption_waits_for_the_first_result_of_a_weighted_tracker(kind, value
     assert (machine(starting).state, machine(starting).waiting) == (VrrpState.BACKUP, "tracker")
     starting.observe_source(Observation(kind, value, "chk"))
     wait(master, 1.01)  # the next advert
-    assert [event.state for event in starting.events] == states
+    assert [event.state for event in starting.events] == reported
 
 
 def test_early_result_of_a_tracker_does_not_change_the_time_of_preemption():
@@ -226,13 +225,10 @@ def test_lone_node_does_not_wait_for_a_weighted_tracker():
 
 
 def pair_with_virtual_mac(address, *routes):
-    hosts, link = on_one_segment(2), MACVLAN
-    vip = VirtualAddress(address=address, prefix_length=24, device=link.name)
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        settings = {"virtual_links": (link,), "advert_link": link.name, "addresses": (vip,), "routes": routes}
-        host.start(configuration_of(instance(priority=priority, **settings)))
-    wait(hosts[0], 10.0)
-    return hosts
+    vip = VirtualAddress(address=address, prefix_length=24, device=MACVLAN.name)
+    return start_pair(
+        on_one_segment(2), 10.0, virtual_links=(MACVLAN,), advert_link=MACVLAN.name, addresses=(vip,), routes=routes
+    )
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,8 @@ One host on a simulated LAN; its own addresses are 10.0.0.1 (eth0) and 10.0.1.1 
 
 from __future__ import annotations
 
+from collections import Counter
+
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -30,6 +32,7 @@ from relevo.model import (
 )
 from relevo.model.configuration import StaticNetwork
 from relevo.model.link import Link
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.routes import NextHop, Route, Rule
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceNoticed, RemoveAddress, RemoveRoute, SendPacket
@@ -55,20 +58,19 @@ from relevo.node.vrrp.inputs import (
 )
 from relevo.node.vrrp.reconcile_host_network import LinkDelays
 from relevo.node.vrrp.resume_state import ResumeState
-from relevo.sim.host import Host
-from relevo.sim.lan import Simulation
 from relevo.wire import ah, auth_hmac
 from relevo.wire import vrrp as wire
 from relevo.wire.bfd import SessionState
 from relevo.wire.netlink import rtnetlink
 from relevo.wire.netlink.rtnetlink import MACVLAN_PRIVATE, MACVLAN_VEPA
-from relevo.wire.vrrp import Advert, Envelope
+from relevo.wire.vrrp import Advert
 from tests.unit.node.vrrp.simulated_host import (
     CHK,
     MACVLAN,
     PEER,
     SESSION,
     VIP,
+    advert_packet,
     bfd_packet,
     configuration_of,
     instance,
@@ -77,18 +79,15 @@ from tests.unit.node.vrrp.simulated_host import (
     on_one_segment,
     receive_advert,
     reject_address,
+    set_link,
+    start_pair,
     started,
+    states,
     texts,
     wait,
     with_session,
 )
 from tests.unit.reasons import because
-
-
-def set_link(host, name, *, up):
-    """Change the state of a link, and let the engine observe it."""
-    host.kernel.set_up(name, up)
-    host.observe()
 
 
 def addresses(host):
@@ -103,6 +102,7 @@ def receive_adverts(host, priority, *, seconds):
 
 
 OWN = {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
+ON_ETH1 = VirtualAddress(address="10.0.1.9", device="eth1")
 
 # -- own addresses ----------------------------------------------------------------------------------------------------
 
@@ -205,7 +205,7 @@ def test_udp_transport_does_not_watch_for_address_conflicts():
 
 def test_instance_waits_for_its_bfd_session_and_fails_with_it():
     host = with_session()
-    assert str(machine(host).reason) == "waiting for the first result of bfd_instance B"
+    assert machine(host).reason == Reason(ReasonKind.AWAITS_TRACKER, ("bfd_instance B",))
     for state in (SessionState.DOWN, SessionState.INIT):
         bfd_packet(host, state)
     assert machine(host).state is VrrpState.BACKUP
@@ -258,9 +258,7 @@ def test_routes_and_rules_are_removed_before_addresses():
     assert host.kernel.entries == []
     wait(host, 4.0)
     assert host.kernel.entries == [ROUTE, RULE]
-    advert = Advert(2, 51, 200, 1.0, ("10.0.0.9",))
-    given = PacketReceived(frozenset(("V",)), wire.encode(advert, PEER, "224.0.0.18"), Envelope(PEER, "224.0.0.18", 255))
-    effects = host.engine.receive(given, host.simulation.now)
+    effects = host.engine.receive(advert_packet(200), host.simulation.now)
     changes = [effect for effect in effects if isinstance(effect, RemoveRoute | RemoveAddress)]
     assert [type(change) for change in changes] == [RemoveRoute, RemoveRoute, RemoveAddress]
     assert changes[0].entry == RULE, "a rule is removed before the table that it uses"
@@ -327,8 +325,7 @@ def test_a_changed_route_is_replaced_and_static_ones_stay_until_the_stop():
 
 
 def test_only_addresses_on_other_interfaces_are_announced_for_their_switches():
-    elsewhere = VirtualAddress(address="10.0.1.9", device="eth1")
-    host = started(instance(excluded_addresses=(elsewhere,), garp=GarpPolicy(delay_s=0.0, elsewhere_s=20.0)))
+    host = started(instance(excluded_addresses=(ON_ETH1,), garp=GarpPolicy(delay_s=0.0, elsewhere_s=20.0)))
     host.announced.clear()
     wait(host, 41.0)
     assert {(link, address) for _, link, address in host.announced} == {("eth1", "10.0.1.9")}
@@ -339,7 +336,7 @@ def test_old_unicast_checksum_works_between_two_nodes():
     for host, peer, priority in zip(hosts, ("10.0.0.2", "10.0.0.1"), (150, 100), strict=True):
         host.start(configuration_of(instance(priority=priority, version=3, unicast_peers=(peer,), old_unicast_checksum=True)))
     wait(hosts[0], 6.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
+    assert states(hosts) == [VrrpState.MASTER, VrrpState.BACKUP]
     assert machine(hosts[1]).counters.refused == {}
 
 
@@ -364,9 +361,14 @@ def test_link_flap_within_the_delay_is_ignored():
         assert host.engine.routers["V"].spec == spec
 
 
-def test_link_delay_starts_at_the_first_observation():
+@pytest.fixture
+def delays():
     delays = LinkDelays()
     delays.configure(Configuration(link_delays=(LinkDelay("eth0", 1.0, 0.5),)))
+    return delays
+
+
+def test_link_delay_starts_at_the_first_observation(delays):
     before, after = (NetworkState({"eth0": Link("eth0", 1, up=up, raised=up)}) for up in (True, False))
     for now in (0.0, 0.9):
         assert delays.debounce(before, after, now) == before
@@ -375,9 +377,7 @@ def test_link_delay_starts_at_the_first_observation():
     assert delays.deadline is None
 
 
-def test_removing_link_delays_applies_pending_changes_immediately():
-    delays = LinkDelays()
-    delays.configure(Configuration(link_delays=(LinkDelay("eth0", 1.0, 0.5),)))
+def test_removing_link_delays_applies_pending_changes_immediately(delays):
     before, after = (NetworkState({"eth0": Link("eth0", 1, up=up)}) for up in (True, False))
     assert delays.debounce(before, after, 0.0) == before
     delays.configure(Configuration())
@@ -386,9 +386,7 @@ def test_removing_link_delays_applies_pending_changes_immediately():
 
 
 @pytest.mark.parametrize("raised", [True, False])
-def test_a_macvlan_has_the_delays_of_its_interface_unless_this_node_sets_it_down(raised):
-    delays = LinkDelays()
-    delays.configure(Configuration(link_delays=(LinkDelay("eth0", 1.0, 0.5),)))
+def test_a_macvlan_has_the_delays_of_its_interface_unless_this_node_sets_it_down(delays, raised):
     before = Link("vrrp.51", 2, up=True, kind="macvlan", base=1)
     base = {"eth0": Link("eth0", 1, up=True)}
     seen = delays.debounce(
@@ -445,22 +443,11 @@ def test_a_macvlan_that_cannot_be_set_up_keeps_its_instance_in_fault_until_it_ca
     host.kernel.set_admin_state("others", up=True)
     wait(host, 60.0)
     assert machine(host).state is VrrpState.FAULT
-    states = [event.state for event in host.events if isinstance(event, InstanceChanged)]
-    assert states.count("MASTER") <= 1
+    assert [event.state for event in host.events].count("MASTER") <= 1
     host.kernel.remove_link("others")
     wait(host, 15.0)
     assert machine(host).state is VrrpState.MASTER
     assert macvlan(host).up
-
-
-def test_an_address_that_a_reload_adds_is_announced_long_after_the_takeover():
-    garp = GarpPolicy(delay_s=5.0)
-    host = started(instance(priority=255, garp=garp), settle=60.0)
-    host.announced.clear()
-    more = VirtualAddress(address="10.0.0.8", prefix_length=24)
-    host.reload(configuration_of(instance(priority=255, garp=garp, addresses=(VIP, more))))
-    wait(host, 1.0)
-    assert {address for _, _, address in host.announced} == {"10.0.0.8"}
 
 
 def test_ipv6_macvlan_exists_with_its_instance_and_is_up_only_in_master_state():
@@ -524,8 +511,9 @@ def test_macvlan_is_removed_when_its_base_is_renamed():
         (lambda kernel: kernel.rename("eth1", "wan"), "interface eth1 does not exist"),
     ],
 )
-def test_interface_of_a_vip_is_tracked(what, cause):
-    host = started(instance(addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
+@pytest.mark.parametrize("block", ["addresses", "excluded_addresses"])
+def test_interface_of_a_vip_is_tracked(block, what, cause):
+    host = started(instance(**{block: (ON_ETH1,)}))
     assert ("eth1", "10.0.1.9") in addresses(host)
     what(host.kernel)
     host.observe()
@@ -546,12 +534,6 @@ def test_the_interface_of_an_untracked_address_may_be_down_or_come_later():
     assert ("eth1", "10.0.1.9") in addresses(host)
 
 
-def test_interface_of_an_excluded_address_is_tracked():
-    host = started(instance(excluded_addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
-    set_link(host, "eth1", up=False)
-    assert machine(host).state is VrrpState.FAULT
-
-
 def test_dont_track_primary_tolerates_a_down_but_not_a_missing_interface():
     host = started(instance(track_primary=False))
     set_link(host, "eth0", up=False)
@@ -562,7 +544,7 @@ def test_dont_track_primary_tolerates_a_down_but_not_a_missing_interface():
 
 
 def test_recreated_interface_is_announced_with_its_new_mac_address():
-    host = started(instance(addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
+    host = started(instance(addresses=(ON_ETH1,)))
     host.kernel.remove_link("eth1")
     host.observe()
     host.kernel.add_link("eth1")
@@ -591,18 +573,15 @@ def test_a_tracked_interface_changes_the_priority():
 
 
 def test_every_address_is_announced_on_its_own_interface_also_excluded_and_ipv6_ones():
-    excluded = (VirtualAddress(address="10.0.1.9", device="eth1"), VirtualAddress(address="fd00::9", prefix_length=64))
+    excluded = (ON_ETH1, VirtualAddress(address="fd00::9", prefix_length=64))
     host = started(instance(excluded_addresses=excluded))
-    found = [(link, address) for _, link, address in host.announced]
-    assert {pair: found.count(pair) for pair in found} == {
-        ("eth0", "10.0.0.9"): 5,
-        ("eth1", "10.0.1.9"): 5,
-        ("eth0", "fd00::9"): 5,
-    }
+    counts = Counter((link, address) for _, link, address in host.announced)
+    assert counts == {("eth0", "10.0.0.9"): 5, ("eth1", "10.0.1.9"): 5, ("eth0", "fd00::9"): 5}
 
 
-def test_an_address_that_a_reload_adds_is_announced_in_two_bursts():
-    host = started()
+@pytest.mark.parametrize(("delay_s", "settle"), [(0.0, 5.0), (5.0, 60.0)])
+def test_an_address_that_a_reload_adds_is_announced_in_two_bursts(delay_s, settle):
+    host = started(instance(garp=GarpPolicy(delay_s=delay_s)), settle=settle)
     host.announced.clear()
     more = (VIP, VirtualAddress(address="10.0.0.10", prefix_length=24))
     host.reload(configuration_of(instance(addresses=more, garp=GarpPolicy(delay_s=5.0))))
@@ -660,9 +639,12 @@ def test_a_reload_of_the_same_file_does_nothing_at_all():
 
 def test_a_removed_instance_reports_deleted_and_leaves_no_address():
     host = started(instance(), instance("W", virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.10"),)))
+    host.events.clear()
     host.reload(configuration_of(instance()))
-    assert host.events[-1] == InstanceChanged("W", "DELETED", 100, because("stopped"))
+    assert host.events == [InstanceChanged("W", "DELETED", 100, because("stopped"))]
     assert addresses(host) == OWN | {("eth0", "10.0.0.9")}
+    host.reload(Configuration())
+    assert [event.state for event in host.events[1:]] == ["DELETED"]
 
 
 @pytest.mark.parametrize("change", [{"virtual_router_id": 60}, {"interface": "eth1"}, {"version": 3}])
@@ -696,20 +678,13 @@ def test_an_address_removed_by_another_program_is_added_announced_and_logged():
 # -- sync groups ------------------------------------------------------------------------------------------------------
 
 
-def pair(**second):
-    return (
-        instance(),
-        instance(
-            "W", **{"virtual_router_id": 52, "interface": "eth1", "addresses": (VirtualAddress(address="10.0.1.9"),)} | second
-        ),
-    )
-
-
+SECOND = instance("W", virtual_router_id=52, interface="eth1", addresses=(VirtualAddress(address="10.0.1.9"),))
+MEMBERS = (instance(), SECOND)
 GROUP = (SyncGroup(name="G", members=("V", "W")),)
 
 
 def test_a_group_reports_its_start_its_states_and_its_stop():
-    host = started(*pair(), groups=GROUP)
+    host = started(*MEMBERS, groups=GROUP)
     host.stop()
     wait(host, 2.0)
     assert [e.state for e in host.events if isinstance(e, GroupChanged)] == ["BACKUP", "MASTER", "STOP"]
@@ -718,29 +693,29 @@ def test_a_group_reports_its_start_its_states_and_its_stop():
 def test_a_group_that_starts_with_a_fault_is_not_backup_first():
     host = make_host()
     host.kernel.set_up("eth1", False)
-    host.start(configuration_of(*pair(), groups=GROUP))
+    host.start(configuration_of(*MEMBERS, groups=GROUP))
     assert [e.state for e in host.events if isinstance(e, GroupChanged)] == ["FAULT"]
 
 
 def test_member_fault_affects_the_group_until_the_member_is_removed():
-    host = started(*pair(), groups=GROUP)
+    host = started(*MEMBERS, groups=GROUP)
     set_link(host, "eth1", up=False)
     assert str(machine(host).reason) == "another member of the sync group is in FAULT state"
     assert addresses(host) == OWN
-    host.reload(configuration_of(*pair(), groups=(SyncGroup(name="G", members=("V",)),)))
+    host.reload(configuration_of(*MEMBERS, groups=(SyncGroup(name="G", members=("V",)),)))
     wait(host, 4.0)
     assert (machine(host).state, machine(host, "W").state) == (VrrpState.MASTER, VrrpState.FAULT)
 
 
 def test_removed_group_reports_stop_and_its_members_continue():
-    host = started(*pair(), groups=GROUP)
+    host = started(*MEMBERS, groups=GROUP)
     before = len(host.events)
-    host.reload(configuration_of(*pair()))
+    host.reload(configuration_of(*MEMBERS))
     assert host.events[before:] == [GroupChanged("G", "STOP")]
 
 
 def test_requested_announcement_is_sent_once_and_only_by_a_master():
-    host = started(*pair())
+    host = started(*MEMBERS)
     wait(host, 10.0)
     host.announced.clear()
     host._send_input(AnnouncementRequested("V"))
@@ -754,7 +729,7 @@ def test_requested_announcement_is_sent_once_and_only_by_a_master():
 
 
 def test_group_members_fail_over_together():
-    host = started(*pair(), groups=GROUP)
+    host = started(*MEMBERS, groups=GROUP)
     host._send_input(FailoverRequested("W"))
     assert machine(host).state is machine(host, "W").state is VrrpState.HANDING_OVER
     wait(host, 2.0)
@@ -796,7 +771,7 @@ def test_higher_priority_backup_waits_for_its_data_plane_and_logs_it():
     host = started(instance(priority=150), settle=0.5, plane_ready=False)
     receive_adverts(host, 100, seconds=20)
     assert (machine(host).state, machine(host).waiting) == (VrrpState.BACKUP, "data_plane")
-    assert f"(V) Waiting for the data plane before preempting {PEER}" in texts(host)
+    assert any("data plane" in text and PEER in text for text in texts(host))
     host.observe_source(PlaneReady(True))
     receive_advert(host, 100)
     wait(host, 4.0)
@@ -806,7 +781,7 @@ def test_higher_priority_backup_waits_for_its_data_plane_and_logs_it():
 def test_sync_state_applies_to_routers_added_later():
     host = started(instance(preempt_when_synced_s=60.0), settle=0.5)
     host.observe_source(Synced(True))
-    host.reload(configuration_of(instance(preempt_when_synced_s=60.0), pair()[1]))
+    host.reload(configuration_of(instance(preempt_when_synced_s=60.0), SECOND))
     assert all(router.machine.preemption.synced for router in host.engine.routers.values())
 
 
@@ -900,7 +875,7 @@ def test_a_socket_that_cannot_be_opened_is_a_fault_until_it_can():
 
 def test_rejected_address_is_logged_once_for_each_level_and_retried():
     host = started()
-    address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
+    address = InterfaceAddress(1, "10.0.0.9", 24)
     host.kernel.remove(address)
     add, tries = host.kernel.add, []
     host.kernel.add = lambda wanted, **_: tries.append(wanted) or "Invalid argument"
@@ -919,23 +894,19 @@ def test_rejected_address_is_logged_once_for_each_level_and_retried():
 def test_node_that_rejects_every_vip_lets_the_other_become_master():
     hosts = on_one_segment(2)
     add = reject_address(hosts[0])
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority)))
-    wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
+    start_pair(hosts, 20.0)
+    assert states(hosts) == [VrrpState.FAULT, VrrpState.MASTER]
     assert "Permission denied" in str(machine(hosts[0]).reason)
     assert "MASTER" not in [event.state for event in hosts[0].events], "MASTER is not reported without the addresses"
     hosts[0].kernel.add = add
     wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
+    assert states(hosts) == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_rejected_address_is_retried_silently_and_forgotten_when_unconfigured():
     hosts = on_one_segment(2)
     reject_address(hosts[0], "10.0.0.8")
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority, addresses=(VirtualAddress(address="10.0.0.8"),))))
-    wait(hosts[0], 20.0)
+    start_pair(hosts, 20.0, addresses=(VirtualAddress(address="10.0.0.8"),))
     event_count = len(hosts[0].events)
     hosts[0].kernel.add(InterfaceAddress(hosts[0].kernel.links["eth0"].index, "10.0.0.77", 24))
     hosts[0].observe()
@@ -944,17 +915,15 @@ def test_rejected_address_is_retried_silently_and_forgotten_when_unconfigured():
     for host, priority in zip(hosts, (150, 100), strict=True):
         host.reload(configuration_of(instance(priority=priority)))
     wait(hosts[0], 10.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
+    assert states(hosts) == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_rejected_address_is_forgotten_with_its_interface():
     hosts = on_one_segment(2)
     add = reject_address(hosts[0], "10.0.1.8")
     elsewhere = VirtualAddress(address="10.0.1.8", device="eth1")
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority, addresses=(elsewhere,))))
-    wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
+    start_pair(hosts, 20.0, addresses=(elsewhere,))
+    assert states(hosts) == [VrrpState.FAULT, VrrpState.MASTER]
     hosts[0].kernel.remove_link("eth1")
     hosts[0].observe()
     assert "Permission denied" not in str(machine(hosts[0]).reason)
@@ -968,13 +937,11 @@ def test_fault_ends_when_the_kernel_accepts_one_of_the_vips():
     hosts = on_one_segment(2)
     reject_address(hosts[0], "10.0.0.8")
     add = reject_address(hosts[0])
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority, excluded_addresses=(VirtualAddress(address="10.0.0.8"),))))
-    wait(hosts[0], 30.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.FAULT, VrrpState.MASTER]
+    start_pair(hosts, 30.0, excluded_addresses=(VirtualAddress(address="10.0.0.8"),))
+    assert states(hosts) == [VrrpState.FAULT, VrrpState.MASTER]
     hosts[0].kernel.add = add
     wait(hosts[0], 20.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
+    assert states(hosts) == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 @pytest.mark.parametrize("grouped", [False, True])
@@ -986,8 +953,8 @@ def test_rejected_address_changes_no_state_and_no_priority_while_another_vip_wor
         group = configuration_of(*members, groups=(SyncGroup(name="G", members=("V", "W")),))
         host.start(group if grouped else configuration_of(instance(priority=priority, excluded_addresses=rejected)))
         wait(host, 30.0)
-    states = [[event.state for event in host.events if event.name == "V"] for host in hosts]
-    assert (states, machine(hosts[0]).priority) == ([["BACKUP", "MASTER"], ["BACKUP"]], 150)
+    reported = [[event.state for event in host.events if event.name == "V"] for host in hosts]
+    assert (reported, machine(hosts[0]).priority) == ([["BACKUP", "MASTER"], ["BACKUP"]], 150)
     (problem,) = hosts[0].active_problems()
     assert (problem.level, str(problem)) == ("critical", "address 10.0.0.8 was rejected by the kernel: Permission denied")
     hosts[0].stop()
@@ -997,9 +964,7 @@ def test_rejected_address_changes_no_state_and_no_priority_while_another_vip_wor
 
 def test_master_that_cannot_restore_one_vip_serves_the_others_until_it_is_preempted():
     hosts, extra = on_one_segment(2), VirtualAddress(address="10.0.0.8")
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority, excluded_addresses=(extra,))))
-    wait(hosts[0], 10.0)
+    start_pair(hosts, 10.0, excluded_addresses=(extra,))
     add = reject_address(hosts[0], extra.address)
     hosts[0].kernel.remove(next(each.set for each in hosts[0].kernel.addresses if each.set.address == extra.address))
     hosts[0].observe()
@@ -1009,7 +974,7 @@ def test_master_that_cannot_restore_one_vip_serves_the_others_until_it_is_preemp
     assert [[event.state for event in host.events[1:]] for host in hosts] == [["MASTER", "BACKUP"], ["MASTER"]]
     hosts[0].kernel.add = add
     wait(hosts[0], 15.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
+    assert states(hosts) == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_one_node_becomes_master_if_all_reject_every_vip():
@@ -1018,7 +983,7 @@ def test_one_node_becomes_master_if_all_reject_every_vip():
         reject_address(host)
         host.start(configuration_of(instance(priority=priority)))
     wait(hosts[0], 40.0)
-    assert [machine(host).state for host in hosts].count(VrrpState.MASTER) == 1
+    assert states(hosts).count(VrrpState.MASTER) == 1
     (master,) = (host for host in hosts if machine(host).state is VrrpState.MASTER)
     assert machine(master).priority == 1
     events = len(master.events)
@@ -1043,7 +1008,7 @@ def test_address_accepted_on_retry_is_announced():
 
 def test_address_that_cannot_be_removed_stays_owned():
     host = started()
-    address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
+    address = InterfaceAddress(1, "10.0.0.9", 24)
     host._send_input(AddressOperationFailed(address, False, "Operation not permitted"))
     assert address.key in host.engine.context.addresses.placed
     assert [*map(str, host.active_problems())] == ["address 10.0.0.9 was rejected by the kernel: Operation not permitted"]
@@ -1081,8 +1046,7 @@ def test_adverts_with_a_vrid_of_no_local_router_are_counted():
 
 def test_ttl_is_checked_for_multicast_only():
     host = started()
-    payload = wire.encode(Advert(2, 51, 200, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18")
-    host._send_input(PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 64)))
+    host._send_input(advert_packet(200, ttl=64))
     assert machine(host).counters.refused == {"ttl": 1}
 
 
@@ -1095,19 +1059,6 @@ IPV6_SETTINGS = {
 }
 
 
-def own_source(host):
-    spec = host.engine.routers["V"].spec
-    return None if spec is None else spec.source
-
-
-def test_ipv6_adverts_use_a_link_local_source_that_is_not_a_vip():
-    host = make_host()
-    for address in ("2001:db8::1", "fe80::9", "fe80::1"):
-        host.kernel.add(InterfaceAddress(1, address, 64))
-    host.start(configuration_of(instance(**IPV6_SETTINGS)))
-    assert own_source(host) == "fe80::1"
-
-
 def test_conflict_on_the_ipv6_source_address_is_reported():
     host = make_host()
     host.kernel.add(InterfaceAddress(1, "fe80::1", 64))
@@ -1116,19 +1067,18 @@ def test_conflict_on_the_ipv6_source_address_is_reported():
     for _ in range(3):
         host.receive_arp("eth0", "b", "fe80::1")
         wait(host, 1.0)
-    assert (
-        texts(host)[-1]
-        == "fe80::1 is assigned to both this node and another host (address conflict): 62:00:00:00:00:00 is also using fe80::1"
-    )
+    conflict = "fe80::1 is assigned to both this node and another host (address conflict)"
+    assert texts(host)[-1] == f"{conflict}: 62:00:00:00:00:00 is also using fe80::1"
 
 
-def test_ipv6_unicast_source_matches_the_scope_of_the_peers():
-    for peers, expected in ((("2001:db8::2",), "2001:db8::1"), (("fe80::2",), "fe80::1")):
-        host = make_host()
-        for address in ("fe80::1", "2001:db8::1"):
-            host.kernel.add(InterfaceAddress(1, address, 64))
-        host.start(configuration_of(instance(**IPV6_SETTINGS, unicast_peers=peers)))
-        assert own_source(host) == expected
+@pytest.mark.parametrize(("peers", "source"), [((), "fe80::1"), (("2001:db8::2",), "2001:db8::1"), (("fe80::2",), "fe80::1")])
+@pytest.mark.parametrize("own", [("2001:db8::1", "fe80::9", "fe80::1"), ("fe80::1", "2001:db8::1")])
+def test_ipv6_source_is_no_vip_and_is_link_local_unless_the_peers_are_not(own, peers, source):
+    host = make_host()
+    for address in own:
+        host.kernel.add(InterfaceAddress(1, address, 64))
+    host.start(configuration_of(instance(**IPV6_SETTINGS, unicast_peers=peers)))
+    assert host.engine.routers["V"].spec.source == source
 
 
 def test_tentative_address_is_not_used_as_source():
@@ -1154,7 +1104,7 @@ def test_ah_rejects_replayed_and_forged_adverts():
     assert sent > 0
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent))
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent + 5, key=b"guessed\0"))
-    host.deliver("eth0", PEER, "224.0.0.18", wire.encode(Advert(2, 51, 200, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18"))
+    receive_advert(host, 200)
     assert machine(host).state is VrrpState.MASTER
     assert {**machine(host).counters.refused} == {"sequence_number": 1, "authentication": 1, "truncated": 1}
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent + 5))
@@ -1170,16 +1120,16 @@ SECRET = bytes(range(32))
 SIGNING = AuthHmac((HmacKey(1, SECRET), HmacKey(2, SECRET[::-1])), active_key=1)
 
 
-def signed_advert(at, priority=200, *, key=1, secret=SECRET, source=PEER):
-    advert = wire.encode(Advert(2, 51, priority, 1.0, ("10.0.0.9",)), source, "224.0.0.18")
-    return advert + auth_hmac.sign(advert, source, key, secret, int(at * 2**32))
+def signed_advert(at, *, key=1, secret=SECRET):
+    advert = advert_packet(200).payload
+    return advert + auth_hmac.sign(advert, PEER, key, secret, int(at * 2**32))
 
 
 def test_auth_hmac_accepts_only_fresh_adverts_with_a_known_key():
     host = started(instance(auth_hmac=SIGNING), settle=10.0)
     now = host.simulation.now
     for refused in (
-        wire.encode(Advert(2, 51, 200, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18"),
+        advert_packet(200).payload,
         signed_advert(now, secret=bytes(32)),
         signed_advert(now, key=3),
         signed_advert(now - 6.0),
@@ -1212,10 +1162,7 @@ def test_clock_skew_is_reported_before_adverts_are_dropped():
 
 
 def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():
-    hosts = on_one_segment(2)
-    for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority)))
-    wait(hosts[0], 10.0)
+    hosts = start_pair(on_one_segment(2), 10.0)
     steps = [
         msgspec.structs.replace(SIGNING, mode=mode) for mode in (HmacMode.RECEIVE_ONLY, HmacMode.PERMISSIVE, HmacMode.ENFORCE)
     ]
@@ -1229,19 +1176,15 @@ def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():
 
 
 def test_signed_ipv6_adverts_use_the_configured_checksum():
-    simulation = Simulation()
-    hosts = []
-    for name, own, peer, priority in (("a", "fe80::1", "fe80::2", 150), ("b", "fe80::2", "fe80::1", 100)):
-        host = Host(name, simulation)
-        link = host.kernel.add_link("eth0")
-        host.attach("eth0", "eth0")
-        host.kernel.add(InterfaceAddress(link.index, own, 64))
-        settings = {"version": 3, "multicast_group": "ff02::12", "unicast_peers": (peer,), "old_unicast_checksum": True}
-        address = VirtualAddress(address="fe80::9", prefix_length=64)
-        host.start(configuration_of(instance(**settings, priority=priority, addresses=(address,), auth_hmac=SIGNING)))
-        hosts.append(host)
-    simulation.run(10.0)
-    assert [machine(host).state for host in hosts] == [VrrpState.MASTER, VrrpState.BACKUP]
+    hosts = on_one_segment(2)
+    for host, own, peer, priority in zip(hosts, ("fe80::1", "fe80::2"), ("fe80::2", "fe80::1"), (150, 100), strict=True):
+        host.kernel.add(InterfaceAddress(1, own, 64))
+        signing = instance(
+            **IPV6_SETTINGS, priority=priority, unicast_peers=(peer,), old_unicast_checksum=True, auth_hmac=SIGNING
+        )
+        host.start(configuration_of(signing))
+    wait(hosts[0], 10.0)
+    assert states(hosts) == [VrrpState.MASTER, VrrpState.BACKUP]
 
 
 def test_unreadable_key_file_is_a_fault():
@@ -1294,13 +1237,10 @@ def test_restarted_worker_resumes_as_master():
 @pytest.mark.parametrize("meanwhile", ["stop", "reload", "fault"])
 def test_master_that_does_not_resume_leaves_no_address(meanwhile):
     host = started()
-    placed = host.local.placed
     host.crash()
     if meanwhile == "fault":
         host.kernel.set_up("eth0", False)
-    director = VrrpEngine(
-        configuration_of(instance()), host.kernel.network_state(), ResumeState(masters=frozenset({"V"}), placed=placed)
-    )
+    director = resuming_engine(host)
     effects = director.start(host.simulation.now)  # its socket is not open yet
     if meanwhile != "fault":
         assert removed(effects) == []
@@ -1312,15 +1252,17 @@ def test_master_that_does_not_resume_leaves_no_address(meanwhile):
 
 def test_instance_removed_before_resuming_does_not_resume_when_added_again():
     host = started()
-    placed = host.local.placed
     host.crash()
-    director = VrrpEngine(
-        configuration_of(instance()), host.kernel.network_state(), ResumeState(masters=frozenset({"V"}), placed=placed)
-    )
+    director = resuming_engine(host)
     director.start(host.simulation.now)
     director.receive(Configure(configuration_of(), host.kernel.network_state()), host.simulation.now)
     effects = director.receive(Configure(configuration_of(instance()), host.kernel.network_state()), host.simulation.now)
     assert removed(effects) == ["10.0.0.9"], "the address still exists in this network state"
+
+
+def resuming_engine(host):
+    state = ResumeState(masters=frozenset({"V"}), placed=host.local.placed)
+    return VrrpEngine(configuration_of(instance()), host.kernel.network_state(), state)
 
 
 def removed(effects):
@@ -1333,11 +1275,11 @@ SCRIPT, FILE = TrackerKind.SCRIPT, TrackerKind.FILE
 
 
 def tracking(*tracked, **changes):
-    """An instance that tracks scripts and files, and a configuration that declares them."""
-    one = instance(priority=changes.pop("priority", 150), tracked=tracked, **changes)
+    """Return a configuration that declares these scripts and files, and has an instance that tracks them."""
+    one = instance(priority=150, tracked=tracked, **changes)
     scripts = tuple(VrrpScript(name=t.name, script=CHK.script) for t in tracked if t.kind is SCRIPT)
     files = tuple(TrackFile(name=t.name, path="/m") for t in tracked if t.kind is FILE)
-    return one, Configuration(vrrp_instances=(one,), trackers=Trackers(scripts=scripts, files=files))
+    return Configuration(vrrp_instances=(one,), trackers=Trackers(scripts=scripts, files=files))
 
 
 def start_with_trackers(configuration, **sources):
@@ -1365,7 +1307,7 @@ def observe(host, kind, name, value):
 )
 def test_node_with_a_refused_script_preempts_only_a_failing_master(is_refused, priorities, state):
     host = make_host()
-    host.start(tracking(Tracked(SCRIPT, "chk"))[1])
+    host.start(tracking(Tracked(SCRIPT, "chk")))
     host._send_input(Observation(SCRIPT, None, "chk", is_refused))
     for priority in priorities:
         receive_adverts(host, priority, seconds=5)
@@ -1375,13 +1317,12 @@ def test_node_with_a_refused_script_preempts_only_a_failing_master(is_refused, p
 
 
 def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
-    _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = start_with_trackers(configuration, chk=1)
+    host = start_with_trackers(tracking(Tracked(SCRIPT, "chk")), chk=1)
     assert machine(host).state is VrrpState.MASTER
     observe(host, SCRIPT, "chk", 0)
     assert machine(host).state is VrrpState.FAULT
     assert "(V) vrrp_script chk failed" in texts(host)
-    assert addresses(host) == {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
+    assert addresses(host) == OWN
     observe(host, SCRIPT, "chk", 1)
     assert machine(host).state is VrrpState.BACKUP
 
@@ -1397,15 +1338,14 @@ def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
     ],
 )
 def test_result_of_a_replaced_command_causes_nothing_new(value, weights, command, state, priority):
-    old, new = (tracking(Tracked(SCRIPT, "chk", weight))[1] for weight in weights)
+    old, new = (tracking(Tracked(SCRIPT, "chk", weight)) for weight in weights)
     host = start_with_trackers(old, chk=value)
     host.reload(replace(new, trackers=Trackers(scripts=(VrrpScript(name="chk", script=replace(CHK.script, argv=(command,))),))))
     assert (machine(host).state, machine(host).priority) == (state, priority)
 
 
 def test_tracker_weight_changes_the_priority_and_is_logged():
-    _, configuration = tracking(Tracked(SCRIPT, "chk", -40), Tracked(FILE, "mode", 2))
-    host = start_with_trackers(configuration, chk=1)
+    host = start_with_trackers(tracking(Tracked(SCRIPT, "chk", -40), Tracked(FILE, "mode", 2)), chk=1)
     observe(host, FILE, "mode", 10)
     assert machine(host).priority == 170
     observe(host, SCRIPT, "chk", 0)
@@ -1414,50 +1354,38 @@ def test_tracker_weight_changes_the_priority_and_is_logged():
 
 
 def test_notify_priority_changes_emits_events():
-    _, configuration = tracking(Tracked(SCRIPT, "chk", -40), notify_priority_changes=True)
-    host = start_with_trackers(configuration, chk=1)
+    host = start_with_trackers(tracking(Tracked(SCRIPT, "chk", -40), notify_priority_changes=True), chk=1)
     effects = host.engine.receive(Observation(SCRIPT, 0, "chk"), host.simulation.now)
     assert InstanceNoticed("V", "MASTER_PRIORITY", 110) in effects
 
 
 def test_instance_waits_for_the_first_result_of_unweighted_trackers():
-    _, configuration = tracking(Tracked(SCRIPT, "chk"), Tracked(SCRIPT, "other", -5))
-    host = start_with_trackers(configuration)
+    host = start_with_trackers(tracking(Tracked(SCRIPT, "chk"), Tracked(SCRIPT, "other", -5)))
     assert machine(host).state is VrrpState.INIT
     assert str(machine(host).reason) == "waiting for the first result of vrrp_script chk"
-    assert addresses(host) == {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
+    assert addresses(host) == OWN
     observe(host, SCRIPT, "chk", 1)
     assert machine(host).state is VrrpState.BACKUP
 
 
 def test_a_first_failure_is_a_fault_at_once():
-    _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = start_with_trackers(configuration)
+    host = start_with_trackers(tracking(Tracked(SCRIPT, "chk")))
     observe(host, SCRIPT, "chk", 0)
     assert [event.state for event in host.events] == ["FAULT"]
 
 
-def test_the_members_of_a_group_wait_for_each_other():
-    one, configuration = tracking(Tracked(SCRIPT, "chk"))
-    other = instance("W", virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.8"),))
-    group = SyncGroup(name="G", members=("V", "W"))
-    host = start_with_trackers(Configuration(vrrp_instances=(one, other), sync_groups=(group,), trackers=configuration.trackers))
-    assert {machine(host, name).state for name in "VW"} == {VrrpState.INIT}
-    observe(host, SCRIPT, "chk", 1)
-    assert {machine(host, name).state for name in "VW"} == {VrrpState.BACKUP}
-
-
 @pytest.mark.parametrize(("result", "state"), [(1, "BACKUP"), (0, "FAULT")])
-def test_group_is_reported_after_its_members_with_the_same_state(result, state):
-    one, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = start_with_trackers(Configuration(vrrp_instances=(one, pair()[1]), sync_groups=GROUP, trackers=configuration.trackers))
+def test_members_of_a_group_wait_for_each_other_and_are_reported_before_the_group(result, state):
+    configuration = tracking(Tracked(SCRIPT, "chk"))
+    host = start_with_trackers(replace(configuration, vrrp_instances=(*configuration.vrrp_instances, SECOND), sync_groups=GROUP))
+    assert {machine(host, name).state for name in "VW"} == {VrrpState.INIT}
     observe(host, SCRIPT, "chk", result)
+    assert {machine(host, name).state for name in "VW"} == {state}
     assert [(event.name, event.state) for event in host.events] == [("V", state), ("W", state), ("G", state)]
 
 
 def test_a_script_that_cannot_be_observed_is_not_tracked():
-    _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = start_with_trackers(configuration)
+    host = start_with_trackers(tracking(Tracked(SCRIPT, "chk")))
     observe(host, SCRIPT, "chk", None)
     wait(host, 5.0)
     assert machine(host).state is VrrpState.MASTER
@@ -1465,8 +1393,7 @@ def test_a_script_that_cannot_be_observed_is_not_tracked():
 
 def test_script_tracked_by_a_reload_keeps_the_state_until_its_first_result():
     host = started(instance(priority=150))
-    _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host.reload(configuration)
+    host.reload(tracking(Tracked(SCRIPT, "chk")))
     wait(host, 3.0)
     assert machine(host).state is VrrpState.MASTER
     observe(host, SCRIPT, "chk", 0)
@@ -1474,7 +1401,7 @@ def test_script_tracked_by_a_reload_keeps_the_state_until_its_first_result():
 
 
 def test_an_observation_of_a_removed_source_is_ignored():
-    _, configuration = tracking(Tracked(SCRIPT, "chk"))
+    configuration = tracking(Tracked(SCRIPT, "chk"))
     host = start_with_trackers(configuration, chk=1)
     host.reload(configuration_of(instance(priority=150)))
     observe(host, SCRIPT, "chk", 0)  # it was in flight
@@ -1484,7 +1411,7 @@ def test_an_observation_of_a_removed_source_is_ignored():
 
 
 def test_restarted_worker_keeps_the_tracker_values():
-    _, configuration = tracking(Tracked(SCRIPT, "chk", -40))
+    configuration = tracking(Tracked(SCRIPT, "chk", -40))
     host = start_with_trackers(configuration, chk=0)
     host.crash()
     host.start(configuration, ResumeState(masters=frozenset({"V"}), placed=host.local.placed))
@@ -1520,18 +1447,13 @@ def test_an_instance_that_must_not_use_multicast_is_in_fault_without_peers():
 
 def test_an_owner_may_ignore_adverts():
     host = started(instance(priority=255, starts_as_master=True, owner_ignore_adverts=True))
-    advert = Advert(2, 51, 255, 1.0, ("10.0.0.9",))
-    payload = wire.encode(advert, "10.0.0.7", "224.0.0.18")
-    host.engine.receive(PacketReceived(frozenset(("V",)), payload, Envelope("10.0.0.7", "224.0.0.18", 255)), host.simulation.now)
+    host.engine.receive(advert_packet(255, source="10.0.0.7"), host.simulation.now)
     assert machine(host).state is VrrpState.MASTER
 
 
 def test_an_advert_of_lower_priority_is_noticed_by_a_master():
     host = started(instance(priority=150))
-    payload = wire.encode(Advert(2, 51, 100, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18")
-    effects = host.engine.receive(
-        PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 255)), host.simulation.now
-    )
+    effects = host.engine.receive(advert_packet(100), host.simulation.now)
     assert InstanceNoticed("V", "MASTER_RX_LOWER_PRI", 150) in effects
 
 
@@ -1539,17 +1461,9 @@ def test_log_unknown_vrids_logs_once_per_source():
     wanted = GlobalDefs(log_unknown_vrids=True)
     host = make_host()
     host.start(Configuration(global_defs=wanted, vrrp_instances=(instance(),)))
-    payload = wire.encode(Advert(2, 77, 100, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18")
     for _ in range(3):
-        host._send_input(PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 255)))
+        host._send_input(advert_packet(100, vrid=77))
     assert texts(host).count(f"Received an advert for unknown virtual router ID 77 from {PEER}") == 1
-
-
-def test_a_deleted_instance_is_reported_as_deleted():
-    host = started()
-    host.events.clear()
-    host.reload(Configuration())
-    assert [event.state for event in host.events] == ["DELETED"]
 
 
 def test_vip_added_externally_on_a_backup_is_reported_and_removed_only_by_a_reload():

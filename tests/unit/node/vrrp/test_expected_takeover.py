@@ -6,18 +6,12 @@ from relevo.model import Configuration, Endpoint, GlobalDefs, Protocol, SyncGrou
 from relevo.model.configuration import SyncDaemon
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.expected_takeover import ExpectedTakeover
-from relevo.wire import vrrp as wire
-from tests.unit.node.vrrp.simulated_host import PEER, VIP, instance, machine, make_host, wait
+from tests.unit.node.vrrp.simulated_host import VIP, instance, machine, make_host, receive_advert, wait
 
 SYNC = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth0", instance="V"))
 SERVICE = VirtualServer(endpoint=Endpoint(VIP.address, 80), protocol=Protocol.TCP)
 OTHER = instance("W", virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.8", prefix_length=24),))
-
-
-def receive_advert(host, priority, vrid=51):
-    (vip,) = OTHER.addresses if vrid == OTHER.virtual_router_id else (VIP,)
-    advert = wire.Advert(2, vrid, priority, 1.0, (vip.address,))
-    host.deliver("eth0", PEER, "224.0.0.18", wire.encode(advert, PEER, "224.0.0.18"))
+OF_OTHER = {"vrid": 52, "vip": "10.0.0.8"}
 
 
 def backup(global_defs=SYNC, groups=()):
@@ -26,8 +20,8 @@ def backup(global_defs=SYNC, groups=()):
     host.start(
         Configuration(global_defs=global_defs, vrrp_instances=(instance(), OTHER), sync_groups=groups, virtual_servers=(SERVICE,))
     )
-    for vrid in (51, 52):
-        receive_advert(host, 200, vrid=vrid)
+    receive_advert(host, 200)
+    receive_advert(host, 200, **OF_OTHER)
     wait(host, 0.1)
     return host
 
@@ -58,8 +52,8 @@ def test_master_that_raises_its_priority_again_ends_the_prediction():
 
 
 def test_nothing_is_predicted_without_connection_sync_or_for_an_instance_without_services():
-    for host, vrid in ((backup(GlobalDefs()), 51), (backup(), 52)):
-        receive_advert(host, 50, vrid=vrid)
+    for host, fields in ((backup(GlobalDefs()), {}), (backup(), OF_OTHER)):
+        receive_advert(host, 50, **fields)
         wait(host, 0.01)
         assert due(host) is None
 
@@ -69,7 +63,7 @@ def test_sync_group_is_predicted_only_when_all_members_will_take_over():
     receive_advert(host, 0)
     wait(host, 1)
     assert due(host) is None
-    receive_advert(host, 0, vrid=52)
+    receive_advert(host, 0, **OF_OTHER)
     wait(host, 0.01)
     predicted = due(host)
     wait(host, 1)

@@ -5,14 +5,11 @@ from msgspec import UNSET
 
 from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import HostProbed, ProbeAddress
-from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, PacketReceived, PeersUnreachable
+from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, PeersUnreachable
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.wire.cluster.hello import Hello
-from relevo.wire.vrrp import Advert, Envelope, encode
 from tests.sim.clusters import with_heartbeats
-from tests.unit.node.vrrp.simulated_host import instance, started, wait
-
-PEER = "10.0.0.2"
+from tests.unit.node.vrrp.simulated_host import PEER, advert_packet, instance, started, wait
 
 
 def results(host, seconds):
@@ -31,10 +28,7 @@ def test_unicast_peer_is_probed_unless_it_is_behind_a_router(peer, expected):
 
 def test_previous_master_is_probed_only_after_its_timeout():
     host = started(instance(), settle=0.5)
-    declared = host.engine.routers["V"].instance
-    envelope = Envelope(PEER, "224.0.0.18", 255)
-    advert = Advert(declared.version, declared.virtual_router_id, 200, 1.0, tuple(one.address for one in declared.addresses))
-    host.observe_source(PacketReceived(frozenset({"V"}), encode(advert, PEER, envelope.destination), envelope))
+    host.observe_source(advert_packet(200))
     assert results(host, 3) == (set(), set())
     assert results(host, 10) == ({PEER}, {HostProbed(PEER, False)})
     assert results(host, 30) == (set(), set())

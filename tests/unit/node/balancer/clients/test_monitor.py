@@ -256,8 +256,9 @@ def test_problem_ends_when_the_vip_moves_or_the_health_checks_explain_it():
     instance = VrrpInstance(name="VI_1", interface="eth0", virtual_router_id=1, addresses=(VirtualAddress(address=VIP.address),))
     node = Node(FAILS, FEW, vrrp_instances=(instance,))
     assert node.run(1, failing=20).problem
-    node.host.recorder.receive(LocalAddresses(frozenset(), frozenset()), node.host.now)
-    assert node.run(1).problem is None
+    for vips in (frozenset(), frozenset({VIP.address})):  # it does not return with the VIP
+        node.host.recorder.receive(LocalAddresses(vips, vips), node.host.now)
+        assert node.run(1).problem is None
     node = Node(FAILS, FEW).run(1, failing=20).having(dead={at(1), at(2)})
     assert node.wait(15).run(1).problem is None
 
@@ -527,13 +528,6 @@ def test_path_check_tests_the_three_servers_in_use_with_the_most_unfinished_conn
     assert [target.server.endpoint for target in monitor.read(10).targets] == [at(2), at(4), at(3)]
 
 
-def test_service_that_cannot_listen_is_not_diagnosed():
-    monitor = Monitor(service(server(1)))
-    monitor.fail_clients()
-    monitor.table[KEY] = replace(monitor.table[KEY], listen_error="address in use")
-    assert monitor.read(10) is None
-
-
 def path_checks(node):
     return sum(bool(started.targets) for started in node.diagnoses)
 
@@ -650,11 +644,19 @@ def test_table_without_operations_or_without_servers_replaces_nothing():
     assert node.successes == (40, 1)
 
 
-@pytest.mark.parametrize("changes", [{"weight": 0}, {"overloaded": True}])
-def test_service_without_an_available_server_is_not_diagnosed(changes):
-    monitor = Monitor(service(server(1)))
+@pytest.mark.parametrize(
+    ("quorum", "changes"),
+    [
+        pytest.param(1, {"listen_error": "address in use"}, id="cannot listen"),
+        pytest.param(1, {"servers": (server_state(weight=0),)}, id="weight 0"),
+        pytest.param(1, {"servers": (server_state(overloaded=True),)}, id="overloaded"),
+        pytest.param(2, {}, id="no quorum and no sorry server"),
+    ],
+)
+def test_service_that_is_known_not_to_serve_is_not_diagnosed(quorum, changes):
+    monitor = Monitor(service(server(1), quorum=quorum))
     monitor.fail_clients()
-    monitor.table[KEY] = replace(monitor.table[KEY], servers=(server_state(**changes),))
+    monitor.table[KEY] = replace(monitor.table[KEY], **changes)
     assert monitor.read(10) is None
 
 
@@ -701,20 +703,6 @@ def test_udp_service_without_outcomes_must_reply_to_over_a_tenth_of_its_packets(
 
 def test_one_answered_flow_shows_that_a_udp_service_replies():
     assert udp().run(1, served=1).successes == (1, 1)
-
-
-def test_service_without_quorum_or_sorry_server_is_not_diagnosed():
-    monitor = Monitor(service(server(1), quorum=2))
-    monitor.fail_clients()
-    assert monitor.read(10) is None
-
-
-def test_problem_does_not_return_with_the_vip():
-    instance = VrrpInstance(name="VI_1", interface="eth0", virtual_router_id=1, addresses=(VirtualAddress(address=VIP.address),))
-    node = Node(FAILS, FEW, vrrp_instances=(instance,)).run(1, failing=20)
-    for vips in (frozenset(), frozenset({VIP.address})):
-        node.host.recorder.receive(LocalAddresses(vips, vips), node.host.now)
-        assert node.run(1).problem is None
 
 
 def test_first_reading_may_have_discarded_packets():

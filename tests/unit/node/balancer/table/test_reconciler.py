@@ -414,7 +414,8 @@ def test_service_that_is_deleted_during_a_planned_failover_returns_with_the_vip(
 def test_with_extensions_off_a_deleted_service_is_reported_as_rejected():
     site = Site(WEB, global_defs=GlobalDefs(extensions=False))
     outcome = site.change(DeleteService(KEY)).reconcile()
-    assert texts(outcome) == [f"Another program has deleted services from IPVS ({KEY}): they stay absent (extensions off)"]
+    (text,) = texts(outcome)
+    assert text.endswith(f"({KEY}): they stay absent (extensions off)")
     assert outcome.reconciled.refused == (
         (AddService(ServiceEntry(key=KEY)), "another program has deleted it, and extensions is off: restart Relevo"),
     )

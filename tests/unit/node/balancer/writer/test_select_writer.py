@@ -359,8 +359,7 @@ def test_first_choice_waits_for_the_result_of_every_server():
 def test_server_in_maintenance_does_not_delay_the_first_choice():
     node = Selection()
     node.results({A: PRIMARY, B: REPLICA})
-    node.balancer.receive(UseOverrides((ServerOverride(NAME, str(C), ServerMode("maint")),)), node.node.now)
-    assert node.choice.writer == A
+    assert node.set(C, "maint").choice.writer == A
 
 
 def test_new_writer_needs_new_results_of_the_others_but_the_previous_one_does_not():
@@ -447,8 +446,7 @@ def test_server_is_standby_only_if_its_failure_can_mean_another_role():
     assert [(each.writer, each.display_state) for each in snapshot.servers] == [(True, "UP"), (False, "DOWN"), (False, "STANDBY")]
     assert (snapshot.failing_servers, snapshot.servers_standby, bool(snapshot.no_writer)) == ([snapshot.servers[1]], 1, False)
     for mode in ("drain", "maint"):
-        node.balancer.receive(UseOverrides((ServerOverride(NAME, str(C), ServerMode(mode)),)), node.node.now)
-        assert snapshot_of(node).servers[2].display_state == mode.upper()
+        assert snapshot_of(node.set(C, mode)).servers[2].display_state == mode.upper()
 
 
 def test_rising_server_is_standby_but_an_unchecked_one_is_not():
