@@ -1,6 +1,8 @@
 """Helpers that compile configuration snippets for the tests of the language."""
 
+import re
 import textwrap
+from dataclasses import dataclass
 from pathlib import Path
 
 from relevo.config import Compiled, Included, compile_text, render
@@ -19,6 +21,17 @@ def messages(result: Compiled) -> list[str]:
     return [f"{diagnostic.severity}: {diagnostic.message}" for diagnostic in result.diagnostics.in_order()]
 
 
+@dataclass
+class Like:
+    """A pattern that equals each matching message. "…" stands for wording that another test or an earlier row asserts."""
+
+    pattern: str
+    __hash__ = None
+
+    def __eq__(self, message: object) -> bool:
+        return re.fullmatch(".*".join(map(re.escape, self.pattern.split("…"))), str(message)) is not None
+
+
 def rendered(result: Compiled) -> str:
     return "\n\n".join(render(diagnostic, result.sources) for diagnostic in result.diagnostics.in_order())
 
@@ -34,7 +47,7 @@ INSTANCE = "vrrp_instance VI {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipa
 
 def with_instance(body: str, outside: str = "", *, above: str = "") -> Compiled:
     """``body`` in an instance that is complete without it. A tracker must be declared ``above`` the instance."""
-    head = "vrrp_instance VI {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n"
+    head = INSTANCE.removesuffix("}\n")
     return compiled(f"{above}{head}{body}\n}}\n{outside}")
 
 

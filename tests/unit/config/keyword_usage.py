@@ -1,12 +1,7 @@
-"""Lists the blocks of the language, and the keywords that a configuration uses."""
+"""Lists the keywords that a configuration uses."""
 
 from relevo.config.language.registry import Block
 from relevo.config.text.parse_tree import Statement
-
-
-def blocks(root: Block) -> list[Block]:
-    inner = [found for keyword in root.keywords if keyword.argument.block for found in blocks(keyword.argument.block)]
-    return list({found.name: found for found in [root, *inner]}.values())
 
 
 def used(block: Block, statements: list[Statement]) -> set[tuple[str, str]]:

@@ -91,16 +91,12 @@ def test_top_level_typo_is_reported_as_unknown_keyword(word):
         ("virtual_ipadress", "virtual_ipaddress"),
         ("vritual_router_id", "virtual_router_id"),
         ("no_preempt", "nopreempt"),
+        ("virtual_router", "virtual_router_id"),  # a supported keyword is preferred
     ],
 )
 def test_typo_gets_a_suggestion(typo, meant):
     (diagnostic,) = with_instance(f"{typo} 1").diagnostics
     assert diagnostic.hint == f"did you mean '{meant}'?"
-
-
-def test_suggestion_prefers_a_supported_keyword():
-    (diagnostic,) = with_instance("virtual_router 1").diagnostics
-    assert diagnostic.hint == "did you mean 'virtual_router_id'?"
 
 
 def test_a_block_without_a_keyword_is_reported_once():
@@ -221,20 +217,16 @@ def mutated(mutations: list[tuple[str, int, int]]) -> str:
 
 
 @given(MUTATIONS)
-def test_any_mutation_of_the_example_compiles(mutations):
+def test_any_mutation_of_the_example_compiles_to_a_model_with_values_in_range(mutations):
     result = compile_text(mutated(mutations), "f")
     check_positions(result)
     encoded = msgspec.json.encode(result.configuration, enc_hook=str)
     assert msgspec.json.decode(encoded, type=Configuration) == result.configuration
-
-
-@given(MUTATIONS)
-def test_model_of_a_mutated_file_has_values_in_range(mutations):
-    for instance in compile_text(mutated(mutations), "f").configuration.vrrp_instances:
+    for instance in result.configuration.vrrp_instances:
         assert 1 <= instance.virtual_router_id <= 255
         assert 1 <= instance.priority <= 255
         assert instance.advert_interval_s > 0
-    for service in compile_text(mutated(mutations), "f").configuration.virtual_servers:
+    for service in result.configuration.virtual_servers:
         assert service.quorum >= 1
         assert 0 <= service.hysteresis < service.quorum
         assert len({server.endpoint for server in service.real_servers}) == len(service.real_servers)

@@ -14,14 +14,15 @@ from relevo.config import Diagnostics, Severity
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import evaluate
+from relevo.config.language.keyword_reference import blocks
 from relevo.config.language.registry import Block
 from relevo.config.root_block import ROOT
 from relevo.config.text.parse_tree import Statement, parse
-from tests.unit.config.keyword_usage import blocks, used
+from tests.unit.config.keyword_usage import used
 
 SOURCE = Path(relevo.config.__file__).parent
 PACKAGES = ("bgp", "global_defs", "routes", "services", "trackers", "vrrp", "web")
-ALL = {block.name: block for block in blocks(ROOT)}
+ALL = {block.name: block for block in blocks()}
 
 
 def examples() -> Iterator[tuple[str, str]]:

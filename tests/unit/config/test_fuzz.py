@@ -10,30 +10,23 @@ import random
 import resource
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from relevo.config import HostEnvironment, Included, compile_text
-from relevo.config.language.registry import Block
-from relevo.config.root_block import ROOT
+from relevo.config.language.keyword_reference import blocks
 from relevo.config.routes import common_options as words
 from relevo.config.routes import parse_route, parse_rule
 from relevo.model import Configuration
 from relevo.wire.netlink.rtnetlink_routes import add_route
 from relevo.wire.netlink.rtnetlink_rules import add_rule
 from tests.scale import sized
+from tests.unit.config.compile_shortcuts import corpus_files, corpus_text
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(4000, 100_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "0"))
-CORPUS = Path(__file__).parents[2] / "corpus"
 MAX_GROWTH = 64 << 20
 """The allowed memory growth in bytes: keywords cache values, and the heap fragments."""
-LINES = [
-    line
-    for file in sorted(CORPUS.glob("*.conf"))
-    for line in file.read_bytes().decode("utf-8", "replace").split("\n")
-    if len(line) < 400
-]
+LINES = [line for file in corpus_files() for line in corpus_text(file).split("\n") if len(line) < 400]
 VALUES = (
     "0", "1", "-1", "255", "256", "65535", "65536", "4294967295", "4294967296", "1e9", "0x10", "1.5", "nan", "inf", "on", "off",
     "10.0.0.1", "10.0.0.300", "10.0.0.1/33", "2001:db8::1", "::", "eth0", "a" * 16, "MASTER", "TCP", "NAT", "rr", "mh", "'", '"',
@@ -44,15 +37,8 @@ VALUES = (
 CHARACTERS = "{}\"'#!\\$@~()=,;:./- \t\r\n\0aA1_\u00a0\ufeff"
 
 
-def keywords(block: Block) -> set[str]:
-    found = {row.name for row in block.keywords}
-    for row in block.keywords:
-        if isinstance(row.argument.block, Block) and row.argument.block is not block:
-            found |= keywords(row.argument.block)
-    return found
-
-
-KEYWORDS = [*sorted(keywords(ROOT)), "include", "includea", "$A=1", "$B=$A \\", "~SEQ(k, 1, 9)", "@a"]
+DECLARED = {name for block in blocks() for name in block.table}
+KEYWORDS = [*sorted(DECLARED), "include", "includea", "$A=1", "$B=$A \\", "~SEQ(k, 1, 9)", "@a"]
 
 
 NETWORK: Final = (

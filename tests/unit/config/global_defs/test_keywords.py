@@ -1,10 +1,11 @@
+from operator import attrgetter
+
 import msgspec
 import pytest
 
-from relevo.config import compile_text
 from relevo.config.global_defs.mail import looks_like_address
 from relevo.model import Endpoint, GlobalDefs, PlaneTimeouts, SyncDaemon, VrrpTransport
-from tests.unit.config.compile_shortcuts import compiled, messages, out_of_range, rendered, with_globals
+from tests.unit.config.compile_shortcuts import Like, compiled, instance, messages, rendered, with_globals
 
 
 def declared(body: str) -> GlobalDefs:
@@ -42,35 +43,26 @@ def declared(body: str) -> GlobalDefs:
             "lvs_sync_daemon",
             SyncDaemon(interface="eth1", instance="VI", sync_id=7, max_length=1400),
         ),
+        ("notification_email {\na@b.c\nd@e f@g\n}", "mail.recipients", ("a@b.c", "d@e", "f@g")),
+        ('notification_email {\n"The Duty <duty@b.c>"\n}', "mail.recipients", ("The Duty <duty@b.c>",)),
+        ("notification_email_from lb@b.c", "mail.sender", "lb@b.c"),
+        ("smtp_server mail.example.net", "mail.server", Endpoint("mail.example.net", 25)),
+        ("smtp_server 2001:db8::25 587", "mail.server", Endpoint("2001:db8::25", 587)),
+        ("smtp_server fe80::25%eth0", "mail.server", Endpoint("fe80::25%eth0", 25)),
+        ("smtp_server mail_1.büro.example.", "mail.server", Endpoint("mail_1.büro.example.", 25)),
+        ("smtp_connect_timeout 7", "mail.connect_timeout_s", 7.0),
+        ("smtp_helo_name lb", "mail.helo_name", "lb"),
+        ("smtp_security TLS", "mail.security", "tls"),
+        ("smtp_server mail 587", "mail.security", "none"),
+        ("smtp_server mail 587\nsmtp_user a", "mail.security", "starttls"),
+        ("smtp_server mail 465\nsmtp_user a", "mail.security", "tls"),
+        ("smtp_server mail 465\nsmtp_user a\nsmtp_security none", "mail.security", "none"),
+        ("smtp_user lb", "mail.user", "lb"),
+        ("smtp_password file:/etc/secret", "mail.password_file", "/etc/secret"),
     ],
 )
 def test_global_keyword_sets_model_field(body, field, value):
-    assert getattr(declared(body), field) == value
-
-
-@pytest.mark.parametrize(
-    ("body", "field", "value"),
-    [
-        ("notification_email {\na@b.c\nd@e f@g\n}", "recipients", ("a@b.c", "d@e", "f@g")),
-        ('notification_email {\n"The Duty <duty@b.c>"\n}', "recipients", ("The Duty <duty@b.c>",)),
-        ("notification_email_from lb@b.c", "sender", "lb@b.c"),
-        ("smtp_server mail.example.net", "server", Endpoint("mail.example.net", 25)),
-        ("smtp_server 2001:db8::25 587", "server", Endpoint("2001:db8::25", 587)),
-        ("smtp_server fe80::25%eth0", "server", Endpoint("fe80::25%eth0", 25)),
-        ("smtp_server mail_1.büro.example.", "server", Endpoint("mail_1.büro.example.", 25)),
-        ("smtp_connect_timeout 7", "connect_timeout_s", 7.0),
-        ("smtp_helo_name lb", "helo_name", "lb"),
-        ("smtp_security TLS", "security", "tls"),
-        ("smtp_server mail 587", "security", "none"),
-        ("smtp_server mail 587\nsmtp_user a", "security", "starttls"),
-        ("smtp_server mail 465\nsmtp_user a", "security", "tls"),
-        ("smtp_server mail 465\nsmtp_user a\nsmtp_security none", "security", "none"),
-        ("smtp_user lb", "user", "lb"),
-        ("smtp_password file:/etc/secret", "password_file", "/etc/secret"),
-    ],
-)
-def test_mail_keyword_sets_model_field(body, field, value):
-    assert getattr(declared(body).mail, field) == value
+    assert attrgetter(field)(declared(body)) == value
 
 
 @pytest.mark.parametrize(
@@ -88,7 +80,7 @@ def test_mail_keyword_sets_model_field(body, field, value):
         ("smtp_server smtp://mail.example.net", ["error: invalid mail server 'smtp://mail.example.net'"]),
         ("smtp_server 192.0.2.256", ["error: '192.0.2.256' is not a mail server"]),
         ("smtp_password hush", ["error: the password must be in a separate file, not in the configuration"]),
-        ("smtp_password file:relative", ["error: the password must be in a separate file, not in the configuration"]),
+        ("smtp_password file:relative", ["error: the password must …"]),
         ("vrrp_version 4", ["error: 4 is out of range"]),
         ("connection_table_size 1023", ["error: 1023 is out of range"]),
         ("mh_table_size 4095", ["error: 4095 is not a prime number"]),
@@ -100,13 +92,13 @@ def test_mail_keyword_sets_model_field(body, field, value):
         ("lvs_timeouts", ["error: 'lvs_timeouts' needs tcp, tcpfin or udp and a timeout"]),
         ("lvs_timeouts tcp 5s", ["error: '5s' is not a timeout in seconds (up to 31 days)"]),
         ("lvs_flush_on_stop RS", ["error: 'RS' is not VS"]),
-        ("lvs_flush_on_stop vs", ["error: 'vs' is not VS: values are case-sensitive, as in keepalived"]),
+        ("lvs_flush_on_stop vs", ["error: 'vs' is not VS: … case-sensitive…"]),
         ("script_user", ["missing: 'script_user' needs a user"]),
     ],
 )
 def test_invalid_value_keeps_default(body, reported):
     result = with_globals(body)
-    assert messages(result) == reported
+    assert messages(result) == [*map(Like, reported)]
     assert result.configuration.global_defs == GlobalDefs()
 
 
@@ -136,13 +128,13 @@ D = SyncDaemon(interface="eth1")
         ),
         (
             "lvs_sync_daemon eth1 VI\nlvs_sync_daemon eth2",
-            ["warning: duplicate 'lvs_sync_daemon' is ignored: the first occurrence applies, as in keepalived"],
+            ["warning: duplicate 'lvs_sync_daemon' … first …"],
             "lvs_sync_daemon",
             SyncDaemon(interface="eth1", instance="VI"),
         ),
         (
             "lvs_sync_daemon eth1\n}\nglobal_defs {\nlvs_sync_daemon eth2",
-            ["warning: duplicate 'lvs_sync_daemon' is ignored: the first occurrence applies, as in keepalived"],
+            ["warning: duplicate 'lvs_sync_daemon' … first …"],
             "lvs_sync_daemon",
             D,
         ),
@@ -152,55 +144,29 @@ D = SyncDaemon(interface="eth1")
             [
                 "error: 'icmp' is not a timeout name",
                 "error: '1' is not a timeout name",
-                "error: 'x' is not a timeout in seconds (up to 31 days)",
+                "error: 'x' is not a timeout …",
             ],
             "lvs_timeouts",
             PlaneTimeouts(udp_s=9),
         ),
         ("lvs_timeouts tcp 5 udp 6\nlvs_timeouts udp 7", [], "lvs_timeouts", PlaneTimeouts(tcp_s=5, udp_s=7)),
-        (
-            "enable_script_security off",
-            ["warning: 'enable_script_security' takes no argument: 'off' is ignored, as in keepalived"],
-            "enable_script_security",
-            True,
-        ),
-        (
-            "no_email_faults on",
-            ["note: 'no_email_faults' takes no argument: 'on' is ignored, as in keepalived"],
-            "no_email_faults",
-            True,
-        ),
-    ],
-)
-def test_partly_invalid_line_applies_valid_part(body, reported, field, value):
-    result = with_globals(body)
-    assert messages(result) == reported
-    assert getattr(result.configuration.global_defs, field) == value
-
-
-@pytest.mark.parametrize(
-    ("body", "reported", "field", "value"),
-    [
+        ("enable_script_security off", ["warning: 'enable_script_security' … 'off' …"], "enable_script_security", True),
+        ("no_email_faults on", ["note: 'no_email_faults' … 'on' …"], "no_email_faults", True),
         (
             "notification_email {\nroot\n}\nnotification_email {\na@b\n}",
             ["note: 'root' has no domain: it must be a local name on the mail server"],
-            "recipients",
+            "mail.recipients",
             ("root", "a@b"),
         ),
-        (
-            "notification_email_from root",
-            ["note: 'root' has no domain: it must be a local name on the mail server"],
-            "sender",
-            "root",
-        ),
-        ("smtp_connect_timeout 0", ["warning: a timeout must be at least 1: using 1"], "connect_timeout_s", 1.0),
-        ("smtp_connect_timeout 2.5", ["warning: '.5' after the number 2 is ignored"], "connect_timeout_s", 2.0),
+        ("notification_email_from root", ["note: 'root' has no domain…"], "mail.sender", "root"),
+        ("smtp_connect_timeout 0", ["warning: a timeout must be at least 1: using 1"], "mail.connect_timeout_s", 1.0),
+        ("smtp_connect_timeout 2.5", ["warning: '.5' … 2 …"], "mail.connect_timeout_s", 2.0),
     ],
 )
-def test_unusual_mail_settings_are_reported_and_used(body, reported, field, value):
+def test_unusual_or_partly_invalid_line_is_reported_and_its_valid_part_applies(body, reported, field, value):
     result = with_globals(body)
-    assert messages(result) == reported
-    assert getattr(result.configuration.global_defs.mail, field) == value
+    assert messages(result) == [*map(Like, reported)]
+    assert attrgetter(field)(result.configuration.global_defs) == value
 
 
 @pytest.mark.parametrize(
@@ -214,12 +180,12 @@ def test_unusual_mail_settings_are_reported_and_used(body, reported, field, valu
             "interval_s",
             0.0,
         ),
-        ("vrrp_garp_master_refresh 1.0", "warning: '.0' after the number 1 is ignored", "refresh_s", 1.0),
+        ("vrrp_garp_master_refresh 1.0", "warning: '.0' … 1 …", "refresh_s", 1.0),
     ],
 )
 def test_out_of_range_garp_settings_are_handled_as_in_keepalived(body, reported, field, value):
     result = with_globals(body)
-    assert messages(result) == [reported]
+    assert messages(result) == [Like(reported)]
     assert getattr(result.configuration.vrrp_instances[0].garp, field) == value
 
 
@@ -235,10 +201,8 @@ def test_repeated_global_defs_blocks_are_merged():
 
 
 def test_global_transport_is_default_for_instances():
-    text = "global_defs {\nvrrp_transport udp 5112\n}\nvrrp_instance A {\ninterface eth0\nvirtual_router_id 1\n"
-    text += "unicast_src_ip 10.0.0.1\nunicast_peer {\n10.0.0.2\n}\nvirtual_ipaddress {\n192.0.2.1\n}\n%s\n}"
-    (udp,) = compiled(text % "").configuration.vrrp_instances
-    (plain,) = compiled(text % "vrrp_transport ip").configuration.vrrp_instances
+    unicast, default = "unicast_src_ip 10.0.0.1\nunicast_peer {\n10.0.0.2\n}\n", "global_defs {\nvrrp_transport udp 5112\n}"
+    udp, plain = instance(unicast, default), instance(unicast + "vrrp_transport ip", default)
     assert (udp.transport, plain.transport) == (VrrpTransport(5112), VrrpTransport())
 
 
@@ -280,28 +244,6 @@ def test_fencing_has_its_own_timeout_which_defaults_to_script_timeout(lines, act
 
 
 @pytest.mark.parametrize(
-    ("keyword", "low", "high", "step"),
-    [
-        ("smtp_connect_timeout", 0, 4294, 1),
-        ("script_timeout", 0, 3600, 0.01),
-        ("vrrp_version", 2, 3, 1),
-        ("vrrp_garp_master_delay", 0, 4294, 1),
-        ("vrrp_garp_master_repeat", 0, 2**32 - 1, 1),
-        ("vrrp_garp_master_refresh", 0, 2**32 - 1, 1),
-        ("vrrp_garp_master_refresh_repeat", 0, 2**32 - 1, 1),
-        ("vrrp_garp_lower_prio_delay", 0, 4294, 1),
-        ("vrrp_garp_lower_prio_repeat", 0, 2**31 - 1, 1),
-        ("vrrp_garp_interval", 0, 4294, 1),
-        ("vrrp_down_timer_adverts", 1, 100, 1),
-        ("vrrp_rt_priority", -(2**31), 2**31 - 1, 1),
-    ],
-)
-def test_numeric_keywords_enforce_their_range(keyword, low, high, step):
-    values = (low - step, low, high, high + step)
-    assert [out_of_range(with_globals(f"{keyword} {value}")) for value in values] == [True, False, False, True]
-
-
-@pytest.mark.parametrize(
     "given", ["https://hooks.example.com/T0/B0/secretpart", "http://[::1]:8080/x?y", "file:/etc/relevo/webhook"]
 )
 def test_webhook_accepts_url_or_file(given):
@@ -319,11 +261,9 @@ def test_invalid_webhook_is_rejected_without_leaking_it(given):
 
 
 def test_second_webhook_replaces_first_with_warning():
-    result = compile_text("global_defs {\nwebhook https://a.example/one\nwebhook https://b.example/two\n}", "f")
+    result = with_globals("webhook https://a.example/one\nwebhook https://b.example/two")
     assert result.configuration.global_defs.mail.webhook == "https://b.example/two"
-    assert "only one webhook is supported: the earlier webhook receives no alerts" in [
-        each.message for each in result.diagnostics
-    ]
+    assert messages(result) == ["warning: only one webhook is supported: the earlier webhook receives no alerts"]
 
 
 def test_repeated_lvs_sysctls_blocks_are_merged():

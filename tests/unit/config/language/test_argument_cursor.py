@@ -57,19 +57,12 @@ def test_integer_in_range_is_accepted(text, value):
 
 
 @pytest.mark.parametrize(
-    ("text", "value", "tail"), [("5s", 5, "s"), ("51.", 51, "."), ("1;", 1, ";"), ("-3x", -3, "x"), ("0x10", 0, "x10")]
+    ("value", "tail"), [(5, "s"), (51, "."), (1, ";"), (-3, "x"), (0, "x10"), (1, "_0"), (5, "-3"), (80, "-81")]
 )
-def test_trailing_text_after_integer_is_ignored_with_a_warning(text, value, tail):
-    at = cursor(f"k {text}")
+def test_trailing_text_after_integer_is_ignored_with_a_warning(value, tail):
+    at = cursor(f"k {value}{tail}")
     assert at.integer(-100, 100) == value
     assert only_diagnostic(at) == (Severity.WARNING, f"'{tail}' after the number {value} is ignored", 3)
-
-
-@pytest.mark.parametrize(("text", "value"), [("1_0", 1), ("5-3", 5), ("80-81", 80)])
-def test_only_the_leading_digits_are_the_number(text, value):
-    at = cursor(f"k {text}")
-    assert at.integer(0, 100) == value
-    assert len(at.diagnostics) == 1
 
 
 @pytest.mark.parametrize(
@@ -115,7 +108,7 @@ def test_seconds_are_kept_to_the_microsecond(text, value):
     assert cursor(f"k {text}").seconds(0, 10) == value
 
 
-@pytest.mark.parametrize("text", ["-1", "10.5", "nan", "inf", "-inf", "1e300", "10s", '""'])
+@pytest.mark.parametrize("text", ["-1", "10.5", "nan", "inf", "-inf", "1e300", "10s", "1_0", '""'])
 def test_invalid_time_is_rejected(text):
     at = cursor(f"k {text}")
     assert rejected(at, at.seconds, 0, 10)[0] is Severity.ERROR
@@ -127,12 +120,6 @@ def test_non_numeric_time_is_0_as_in_keepalived():
     assert only_diagnostic(at) == (Severity.ERROR, "'off' is not a valid time: using 0, as in keepalived", 3)
     at = cursor("k off")
     assert rejected(at, at.seconds, 1, 10)[1] == "'off' is not a valid time"
-
-
-def test_time_with_underscore_is_rejected():
-    at = cursor("k 1_0")
-    with pytest.raises(Rejected):
-        at.seconds(0, 10)
 
 
 @pytest.mark.parametrize(
@@ -154,31 +141,23 @@ def test_a_choice_in_any_case_is_returned_as_listed(text):
     assert cursor(f"k {text}").choice(["none", "StartTls"], "a kind", any_case=True) == "StartTls"
 
 
-@pytest.mark.parametrize(("text", "written"), [("pass", "PASS"), ("Pass", "PASS"), ("AH", None)])
-def test_choice_is_case_sensitive(text, written):
+@pytest.mark.parametrize("text", ["pass", "Pass"])
+def test_choice_is_case_sensitive(text):
+    assert cursor("k AH").choice(["PASS", "AH"], "a type") == "AH"
     at = cursor(f"k {text}")
-    if written is None:
-        assert at.choice(["PASS", "AH"], "a type") == text
-        return
-    assert (
-        rejected(at, at.choice, ["PASS", "AH"], "a type")[1]
-        == f"'{text}' is not a type: values are case-sensitive, as in keepalived"
-    )
-    assert at.diagnostics.items[0].hint == f"write {written}"
+    _, message, _ = rejected(at, at.choice, ["PASS", "AH"], "a type")
+    assert message == f"'{text}' is not a type: values are case-sensitive, as in keepalived"
+    assert at.diagnostics.items[0].hint == "write PASS"
 
 
-@pytest.mark.parametrize(("text", "hint"), [("starttl", "did you mean 'starttls'?"), ("zebra", "use one of: none starttls")])
+@pytest.mark.parametrize(
+    ("text", "hint"),
+    [("starttl", "did you mean 'starttls'?"), ("MASTR", "did you mean 'MASTER'?"), ("zebra", "use one of: MASTER starttls")],
+)
 def test_invalid_choice_gets_a_hint(text, hint):
     at = cursor(f"k {text}")
-    assert rejected(at, at.choice, ["none", "starttls"], "a kind") == (Severity.ERROR, f"'{text}' is not a kind", 3)
+    assert rejected(at, at.choice, ["MASTER", "starttls"], "a kind") == (Severity.ERROR, f"'{text}' is not a kind", 3)
     assert at.diagnostics.items[0].hint == hint
-
-
-def test_a_hint_names_the_choice_as_listed():
-    at = cursor("k MASTR")
-    with pytest.raises(Rejected):
-        at.choice(["MASTER", "BACKUP"], "a state")
-    assert at.diagnostics.items[0].hint == "did you mean 'MASTER'?"
 
 
 @pytest.mark.parametrize(
@@ -311,6 +290,9 @@ def test_invalid_interface_name_is_rejected(word):
     ("line", "expected"),
     [
         ("k /bin/x", Script(("/bin/x",))),
+        ("k /bin/x nobody", Script(("/bin/x",), "nobody")),
+        ("k /bin/x nobody nogroup", Script(("/bin/x",), "nobody", "nogroup")),
+        ("k '/bin/x a' nobody", Script(("/bin/x", "a"), "nobody")),
         ('k "/bin/x a b"', Script(("/bin/x", "a", "b"))),
         ("k \"/bin/x 'a b' c\"", Script(("/bin/x", "a b", "c"))),
         ('k "/bin/x "a" b" nobody', Script(("/bin/x", "a", "b"), "nobody")),
@@ -334,18 +316,6 @@ def test_command_that_keepalived_splits_differently_gets_a_note(line, said):
     at = cursor(line)
     assert at.script() == Script(("/bin/x", "a b"))
     assert [said in diagnostic.message for diagnostic in at.diagnostics] == [True]
-
-
-@pytest.mark.parametrize(
-    ("line", "expected"),
-    [
-        ("k /bin/x nobody", Script(("/bin/x",), "nobody")),
-        ("k /bin/x nobody nogroup", Script(("/bin/x",), "nobody", "nogroup")),
-        ("k '/bin/x a' nobody", Script(("/bin/x", "a"), "nobody")),
-    ],
-)
-def test_user_may_follow_an_unquoted_or_single_quoted_command(line, expected):
-    assert cursor(line).script() == expected
 
 
 @pytest.mark.parametrize("line", ['k ""', 'k "  "', "k \"''\""])

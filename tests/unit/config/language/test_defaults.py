@@ -18,18 +18,16 @@ from relevo.config import Diagnostics, compile_text
 from relevo.config.language.argument_cursor import Cursor, Rejected
 from relevo.config.language.defaults import default_of, default_owners, defaults_of
 from relevo.config.language.inheritance import plan_of
-from relevo.config.language.keyword_reference import PLACEHOLDER, entry, explain
+from relevo.config.language.keyword_reference import PLACEHOLDER, blocks, entry, explain
 from relevo.config.language.registry import Block, Keyword, SupportLevel
-from relevo.config.root_block import ROOT
 from relevo.config.snmp.keywords import ENABLE_SNMP
 from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.text.parse_tree import parse
 from relevo.daemon import balancer, vrrp
 from relevo.web import access_control
-from tests.unit.config.keyword_usage import blocks
 
 Row = tuple[Block, Keyword[Any]]
-ALL = {block.name: block for block in blocks(ROOT)}
+ALL = {block.name: block for block in blocks()}
 
 FILE = """
 bfd_instance b {

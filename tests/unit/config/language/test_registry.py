@@ -11,8 +11,8 @@ from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import evaluate, in_braces, read
 from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
 from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, added_in
+from relevo.config.language.keyword_reference import blocks
 from relevo.config.language.registry import Block, Keyword, Repeat
-from relevo.config.root_block import ROOT
 from relevo.config.services import checkers
 from relevo.config.services.checks import CHECK_TYPES
 from relevo.config.services.keywords import REAL_SERVER
@@ -20,9 +20,8 @@ from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.text.tokenizer import Line
 from relevo.model import Check
 from tests.unit.config.compile_shortcuts import INSTANCE, compiled, with_globals, with_server, with_service
-from tests.unit.config.keyword_usage import blocks
 
-ALL = blocks(ROOT)
+ALL = list(blocks())
 INNER = Block("inner", (Keyword("size", integer(0, 9, "a size"), "help"),))
 OUTER = Block(
     "outer",

@@ -7,13 +7,15 @@ import pytest
 from relevo.config.services.groups import MAX_MEMBERS
 from relevo.fsm.pool import PoolMachine
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, VirtualServer
-from tests.unit.config.compile_shortcuts import compiled, messages
+from tests.unit.config.compile_shortcuts import Like, compiled, messages
 
 SERVER = "real_server 10.0.0.1 {\n}\n"
+MIXED = "192.0.2.1 80\n2001:db8::1 80"
 
 
-def group(lines: str) -> str:
-    return f"virtual_server_group G {{\n{lines}\n}}\nvirtual_server group G {{\nprotocol TCP\npersistence_timeout 5\n{SERVER}}}\n"
+def group(lines: str, settings: str = "", servers: str = SERVER) -> str:
+    service = f"virtual_server group G {{\nprotocol TCP\npersistence_timeout 5\n{settings}\n{servers}}}\n"
+    return f"virtual_server_group G {{\n{lines}\n}}\n{service}"
 
 
 def only(text: str) -> VirtualServer:
@@ -63,10 +65,7 @@ def test_group_line_expands_to_service_keys(line: str, keys: list[ServiceKey]) -
         ("192.0.2.9-2001:db8::1 80", "error: 192.0.2.9 and 2001:db8::1 have different IP versions"),
         ("192.0.2.9- 80", "error: '' is not the end of a range"),
         ("10.0.0.0/8 80", f"error: 10.0.0.0/8 contains 16777216 addresses: the maximum is {MAX_MEMBERS}"),
-        (
-            "10.0.0.0-10.255.255.255 80",
-            f"error: 10.0.0.0-10.255.255.255 contains 16777216 addresses: the maximum is {MAX_MEMBERS}",
-        ),
+        ("10.0.0.0-10.255.255.255 80", "error: 10.0.0.0-10.255.255.255 contains 16777216 …"),
         ("10.0.0.0/33 80", "error: invalid network '10.0.0.0/33'"),
         ("fwmark", "missing: 'virtual_server_group' needs a firewall mark"),
         ("fwmark 0", "error: 0 is out of range"),
@@ -75,7 +74,7 @@ def test_group_line_expands_to_service_keys(line: str, keys: list[ServiceKey]) -
 )
 def test_invalid_group_line_is_reported_and_other_lines_apply(line: str, reported: str) -> None:
     result = compiled(group(f"192.0.2.77 80\n{line}"))
-    assert messages(result) == [reported]
+    assert messages(result) == [Like(reported)]
     assert result.configuration.virtual_servers[0].keys == (tcp("192.0.2.77"),)
 
 
@@ -102,15 +101,15 @@ def test_line_ignored_by_keepalived_is_used_with_warning(line, reported, keys) -
 
 def test_oversized_group_is_ignored() -> None:
     result = compiled(group("10.0.0.0/18 80\n10.1.0.0 80"))
-    assert set(messages(result)) == {
+    assert sorted(messages(result)) == [
         "error: group 'G' has 16385 members: the maximum is 16384",
-        "error: virtual_server_group 'G' does not exist or is empty: the virtual server is ignored",
+        Like("error: virtual_server_group 'G' does not exist …"),
         "fatal: nothing to run: every vrrp_instance and virtual_server is ignored",
-    }
+    ]
 
 
 def test_mixed_group_uses_ip_version_of_first_member() -> None:
-    result = compiled(group("192.0.2.1 80\n2001:db8::1 80"))
+    result = compiled(group(MIXED))
     assert messages(result) == ["error: group 'G' mixes IP versions: only IPv4, the version of its first member, is used"]
     assert result.configuration.virtual_servers[0].keys == (tcp("192.0.2.1"),)
 
@@ -121,7 +120,7 @@ def test_group_service_has_keepalived_name_and_first_endpoint() -> None:
 
 
 def test_group_server_has_no_port_unless_configured() -> None:
-    text = group("192.0.2.1 80").replace(SERVER, SERVER + "real_server 10.0.0.2 8080 {\nTCP_CHECK {\n}\n}\n")
+    text = group("192.0.2.1 80", servers=SERVER + "real_server 10.0.0.2 8080 {\nTCP_CHECK {\n}\n}\n")
     servers = only(text).real_servers
     assert servers[0] == RealServer(endpoint=Endpoint("10.0.0.1"))
     assert servers[1].endpoint == Endpoint("10.0.0.2", 8080)
@@ -129,7 +128,7 @@ def test_group_server_has_no_port_unless_configured() -> None:
 
 
 def test_check_of_group_server_uses_first_member_port() -> None:
-    text = group("192.0.2.1 81\n192.0.2.1 82").replace(SERVER, "real_server 10.0.0.2 {\nTCP_CHECK {\n}\n}\n")
+    text = group("192.0.2.1 81\n192.0.2.1 82", servers="real_server 10.0.0.2 {\nTCP_CHECK {\n}\n}\n")
     assert only(text).real_servers[0].checks[0].connect == Endpoint("10.0.0.2", 81)
 
 
@@ -169,8 +168,9 @@ def test_fwmark_service_ignores_protocol() -> None:
     assert result.configuration.virtual_servers[0].one_packet
 
 
-def test_check_without_port_in_fwmark_service_is_reported() -> None:
-    result = compiled("virtual_server fwmark 9 {\nreal_server 10.0.0.1 {\nTCP_CHECK {\n}\n}\n}\n")
+@pytest.mark.parametrize("head", ["fwmark 9 {", "192.0.2.1 0 {\nprotocol TCP\npersistence_timeout 9"])
+def test_check_without_any_port_is_reported(head: str) -> None:
+    result = compiled(f"virtual_server {head}\nreal_server 10.0.0.1 {{\nTCP_CHECK {{\n}}\n}}\n}}\n")
     assert messages(result) == ["warning: TCP_CHECK has no port to connect to: it can never pass"]
 
 
@@ -212,47 +212,40 @@ def test_empty_group_does_not_hide_a_later_group_with_its_name() -> None:
 
 @pytest.mark.parametrize("method", ["lb_kind TUN", "lvs_method TUN type ipip"])
 def test_mixed_group_is_kept_if_all_servers_use_tunnels(method: str) -> None:
-    text = group("192.0.2.1 80\n2001:db8::1 80").replace("protocol TCP\n", f"protocol TCP\n{method}\n")
-    service = only(text)
+    service = only(group(MIXED, method))
     assert service.keys == (tcp("192.0.2.1"), tcp("2001:db8::1"))
     lengths = [desired.service.persistence_granularity for desired in PoolMachine(service, 0.0).desired()]
     assert lengths == [32, 128]
 
 
-def test_mixed_group_is_reported_if_one_server_has_no_tunnel() -> None:
-    text = group("192.0.2.1 80\n2001:db8::1 80").replace(
-        "protocol TCP\n", "protocol TCP\nlb_kind TUN\nsorry_server 192.0.2.9 80\n"
-    )
-    nat = text.replace("real_server", "real_server 192.0.2.8 80 {\nlvs_method NAT\n}\nreal_server", 1)
-    assert len(only(text).keys) == 2
-    assert any("mixes IP versions" in message for message in messages(compiled(nat)))
-
-
-def test_sorry_server_method_affects_mixed_group() -> None:
-    text = group("192.0.2.1 80\n2001:db8::1 80").replace(
-        "protocol TCP\n", "protocol TCP\nlb_kind TUN\nsorry_server 192.0.2.9 80\n"
-    )
-    nat = text.replace("192.0.2.9 80\n", "192.0.2.9 80\nsorry_server_lvs_method NAT\n")
-    assert any("mixes IP versions" in message for message in messages(compiled(nat)))
-
-    tunnels = nat.replace("lb_kind TUN", "lb_kind DR").replace("method NAT", "method TUN")
-    tunnels = tunnels.replace(SERVER, "real_server 10.0.0.1 80 {\nlvs_method TUN\n}\n")
-    assert len(only(tunnels).keys) == 2
+@pytest.mark.parametrize(
+    ("kind", "more", "servers", "is_kept"),
+    [
+        ("TUN", "", SERVER, True),
+        ("TUN", "", "real_server 192.0.2.8 80 {\nlvs_method NAT\n}\n" + SERVER, False),
+        ("TUN", "sorry_server_lvs_method NAT", SERVER, False),
+        ("DR", "sorry_server_lvs_method TUN", "real_server 10.0.0.1 80 {\nlvs_method TUN\n}\n", True),
+    ],
+)
+def test_mixed_group_needs_a_tunnel_to_every_real_and_sorry_server(kind: str, more: str, servers: str, is_kept: bool) -> None:
+    text = group(MIXED, f"lb_kind {kind}\nsorry_server 192.0.2.9 80\n{more}", servers)
+    assert len(only(text).keys) == 1 + is_kept
+    assert any("mixes IP versions" in message for message in messages(compiled(text))) is not is_kept
 
 
 @pytest.mark.parametrize("kind", ["DR", "TUN"])
 def test_dr_and_tun_servers_of_group_keep_client_port(kind: str) -> None:
     servers = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 3))
-    text = group("192.0.2.1 80").replace("protocol TCP\n", f"protocol TCP\nlb_kind {kind}\n").replace(SERVER, servers)
+    text = group("192.0.2.1 80", f"lb_kind {kind}", servers)
     assert [server.endpoint for server in only(text).real_servers] == [Endpoint(f"10.0.0.{number}", 0) for number in (1, 2, 3)]
 
 
 @pytest.mark.parametrize(
     ("plane", "kind", "mixes"), [("auto", "FULLNAT", True), ("proxy", "NAT", True), ("auto", "NAT", False), ("auto", "DR", False)]
 )
-@pytest.mark.parametrize("lines", ["2001:db8::1 80", "192.0.2.1 80\n2001:db8::1 80"])
+@pytest.mark.parametrize("lines", ["2001:db8::1 80", MIXED])
 def test_ipv6_to_ipv4_requires_fullnat_or_proxy_data_plane(plane: str, kind: str, mixes: bool, lines: str) -> None:
-    text = f"global_defs {{\ndata_plane {plane}\n}}\n" + group(lines).replace("protocol TCP\n", f"protocol TCP\nlb_kind {kind}\n")
+    text = f"global_defs {{\ndata_plane {plane}\n}}\n" + group(lines, f"lb_kind {kind}")
     assert only(text).translates_versions is mixes
     assert any("IP versions" in message for message in messages(compiled(text))) is not mixes
 

@@ -1,13 +1,12 @@
 import pytest
 
-from relevo.config.language.keepalived_keywords import REMOVED
 from relevo.model import Endpoint, Forwarding, Protocol, Script, Tunnel
 from relevo.model.scheduling import ALGORITHMS
 from tests.unit.config.compile_shortcuts import (
     SECURED,
+    Like,
     compiled,
     messages,
-    out_of_range,
     server,
     service,
     with_server,
@@ -64,27 +63,14 @@ def test_every_scheduler_is_accepted(name):
     assert service(f"lb_algo {name}").scheduler == name
 
 
-NON_CONTIGUOUS = "note: netmask %s is not contiguous: it is used, as in keepalived"
-
-
 @pytest.mark.parametrize(
     ("body", "reported", "field", "value"),
     [
         ("lb_algo loadbalance", "error: 'loadbalance' is not a scheduler", "scheduler", "wlc"),
         ("lb_kind LOCAL", "error: 'LOCAL' is not a forwarding method", "forwarding", Forwarding.NAT),
         ("lb_kind TUN type gue", "error: a GUE tunnel needs a port: using a tunnel of type ipip", "forwarding", Forwarding.TUN),
-        (
-            "lb_kind TUN type l2tp",
-            "error: 'l2tp' is not a tunnel type: using a tunnel of type ipip",
-            "forwarding",
-            Forwarding.TUN,
-        ),
-        (
-            "lb_kind TUN fast",
-            "error: 'fast' is not a tunnel option: using a tunnel of type ipip",
-            "forwarding",
-            Forwarding.TUN,
-        ),
+        ("lb_kind TUN type l2tp", "error: 'l2tp' is not a tunnel type: … ipip", "forwarding", Forwarding.TUN),
+        ("lb_kind TUN fast", "error: 'fast' is not a tunnel option: … ipip", "forwarding", Forwarding.TUN),
         (
             "lb_kind TUN csum",
             "warning: a tunnel of type ipip has no checksum: the checksum option is ignored",
@@ -108,48 +94,33 @@ NON_CONTIGUOUS = "note: netmask %s is not contiguous: it is used, as in keepaliv
         ("persistence_timeout 2678401", "error: 2678401 is out of range", "persistence_timeout_s", 0),
         (
             "persistence_timeout 9\npersistence_granularity 255.0.255.0",
-            NON_CONTIGUOUS % "255.0.255.0",
+            "note: netmask 255.0.255.0 is not contiguous: it is used, as in keepalived",
             "persistence_netmask",
             "255.0.255.0",
         ),
-        ("persistence_timeout 9\npersistence_granularity 129", NON_CONTIGUOUS % "0.0.0.129", "persistence_netmask", "0.0.0.129"),
+        ("persistence_timeout 9\npersistence_granularity 129", "note: netmask 0.0.0.129 …", "persistence_netmask", "0.0.0.129"),
         ("persistence_granularity none", "error: invalid netmask 'none'", "persistence_timeout_s", 0),
-        ("warmup off", "error: 'off' is not a valid time: using 0, as in keepalived", "quorum", 1),
+        ("warmup off", "error: 'off' … using 0…", "quorum", 1),
         ("quorum 0", "warning: quorum 0 could never be lost: 1 is used", "quorum", 1),
         ("quorum 2", "warning: quorum 2 exceeds the total weight 1: 1 is used", "quorum", 1),
-        ("quorum 5", "warning: quorum 5 exceeds the total weight 1: 1 is used", "quorum", 1),
+        ("quorum 5", "warning: quorum 5 exceeds …", "quorum", 1),
         ("quorum many", "error: 'many' is not a quorum", "quorum", 1),
-        ("lb_algo RR", "error: 'RR' is not a scheduler: values are case-sensitive, as in keepalived", "scheduler", "wlc"),
-        (
-            "lb_kind dr",
-            "error: 'dr' is not a forwarding method: values are case-sensitive, as in keepalived",
-            "forwarding",
-            Forwarding.NAT,
-        ),
+        ("lb_algo RR", "error: 'RR' is not a scheduler: … case-sensitive…", "scheduler", "wlc"),
+        ("lb_kind dr", "error: 'dr' is not a forwarding method: … case-sensitive…", "forwarding", Forwarding.NAT),
         (
             "lb_kind FNAT",
             "note: 'FNAT' (DPVS syntax) is treated as FULLNAT; keepalived ignores the line",
             "forwarding",
             Forwarding.FULLNAT,
         ),
-        ("alpha 1", "note: 'alpha' takes no argument: '1' is ignored, as in keepalived", "alpha", True),
-        ("alpha off", "warning: 'alpha' takes no argument: 'off' is ignored, as in keepalived", "alpha", True),
-        ("omega no", "warning: 'omega' takes no argument: 'no' is ignored, as in keepalived", "omega", True),
-        (
-            "sh-port",
-            "warning: 'sh-port' is ignored because it must come after 'lb_algo sh', as in keepalived",
-            "scheduler_flags",
-            (),
-        ),
-        (
-            "mh-fallback\nlb_algo mh",
-            "warning: 'mh-fallback' is ignored because it must come after 'lb_algo mh', as in keepalived",
-            "scheduler_flags",
-            (),
-        ),
+        ("alpha 1", "note: 'alpha' … '1' …", "alpha", True),
+        ("alpha off", "warning: 'alpha' … 'off' …", "alpha", True),
+        ("omega no", "warning: 'omega' … 'no' …", "omega", True),
+        ("sh-port", "warning: 'sh-port' … after 'lb_algo sh'…", "scheduler_flags", ()),
+        ("mh-fallback\nlb_algo mh", "warning: 'mh-fallback' … after 'lb_algo mh'…", "scheduler_flags", ()),
         (
             "sorry_server_inhibit\nsorry_server 10.0.0.9 80",
-            "warning: 'sorry_server_inhibit' is ignored because it must come after 'sorry_server', as in keepalived",
+            "warning: 'sorry_server_inhibit' … after 'sorry_server'…",
             "sorry_server_inhibit",
             False,
         ),
@@ -165,15 +136,10 @@ NON_CONTIGUOUS = "note: netmask %s is not contiguous: it is used, as in keepaliv
             "persistence_granularity",
             24,
         ),
-        (
-            "persistence_timeout 9\npersistence_granularity 64",
-            "warning: 64 is treated as a prefix length; keepalived treats it as the netmask 0.0.0.64",
-            "persistence_granularity",
-            32,
-        ),
+        ("persistence_timeout 9\npersistence_granularity 64", "warning: 64 … 0.0.0.64", "persistence_granularity", 32),
         ("persistence_timeout 9s", "error: '9s' is not a persistence timeout", "persistence_timeout_s", 0),
         ("hysteresis 1", "warning: hysteresis must be below the quorum: 0 is used", "hysteresis", 0),
-        ("weight 9\nquorum 5\nhysteresis 5", "warning: hysteresis must be below the quorum: 4 is used", "hysteresis", 4),
+        ("weight 9\nquorum 5\nhysteresis 5", "warning: hysteresis …: 4 is used", "hysteresis", 4),
         (
             "weight 9\nquorum 7\nhysteresis 4",
             "warning: quorum 7 with hysteresis 4 requires weight 11, but the total weight is 9",
@@ -183,11 +149,11 @@ NON_CONTIGUOUS = "note: netmask %s is not contiguous: it is used, as in keepaliv
         ("protocol ICMP", "error: 'ICMP' is not a protocol", "protocol", Protocol.TCP),
         ("sorry_server www", "error: 'www' is not a sorry server's address", "sorry_server", None),
         ("sorry_server 10.0.0.9 70000", "error: 70000 is out of range", "sorry_server", None),
-        ("nat_mask 24", f"warning: keyword 'nat_mask' is ignored: {REMOVED['nat_mask']}", "quorum", 1),
+        ("nat_mask 24", "warning: keyword 'nat_mask' … removed …", "quorum", 1),
     ],
 )
 def test_invalid_service_line_is_reported_and_other_settings_apply(body, reported, field, value):
-    assert messages(with_service(body)) == [reported]
+    assert messages(with_service(body)) == [Like(reported)]
     assert getattr(service(body), field) == value
 
 
@@ -346,7 +312,7 @@ def test_dr_port_warning_depends_on_ports_of_group(members, warned):
 
 def test_quorum_is_1_if_total_weight_is_0():
     result = compiled("virtual_server 192.0.2.1 80 {\nprotocol TCP\nquorum 5\nreal_server 10.0.0.1 80 {\nweight 0\n}\n}")
-    assert messages(result) == ["warning: quorum 5 exceeds the total weight 0: 1 is used"]
+    assert messages(result) == [Like("warning: quorum 5 exceeds … 0: 1 is used")]
     assert result.configuration.virtual_servers[0].quorum == 1
 
 
@@ -354,19 +320,13 @@ def test_quorum_is_1_if_total_weight_is_0():
     ("body", "around", "reported", "field", "value"),
     [
         ("", "weight 0", "error: 0 is out of range", "weight", 1),
-        (
-            "",
-            "inhibit_on_failure off",
-            "warning: 'inhibit_on_failure' takes no argument: 'off' is ignored, as in keepalived",
-            "inhibit_on_failure",
-            True,
-        ),
+        ("", "inhibit_on_failure off", "warning: 'inhibit_on_failure' … 'off' …", "inhibit_on_failure", True),
         ("inhibit_on_failure maybe", "", "error: invalid boolean value 'maybe'", "inhibit_on_failure", False),
         ("weight -1", "", "error: -1 is out of range", "weight", 1),
         (
             "lvs_method dr",
             "lb_kind TUN",
-            "error: 'dr' is not a forwarding method: values are case-sensitive, as in keepalived",
+            "error: 'dr' is not a forwarding method: … case-sensitive…",
             "forwarding",
             Forwarding.TUN,
         ),
@@ -374,14 +334,14 @@ def test_quorum_is_1_if_total_weight_is_0():
 )
 def test_invalid_real_server_line_is_reported_and_other_settings_apply(body, around, reported, field, value):
     result = with_server(body, around)
-    assert messages(result) == [reported]
+    assert messages(result) == [Like(reported)]
     assert getattr(result.configuration.virtual_servers[0].real_servers[0], field) == value
 
 
 @pytest.mark.parametrize("keyword", ["notify_up", "notify_down"])
 def test_first_of_duplicate_server_scripts_wins(keyword):
     result = with_server(f"{keyword} /first\n{keyword} /second", "", SECURED)
-    assert messages(result) == [f"warning: duplicate '{keyword}' is ignored: the first occurrence applies, as in keepalived"]
+    assert messages(result) == [Like(f"warning: duplicate '{keyword}' … first …")]
     assert getattr(result.configuration.virtual_servers[0].real_servers[0], keyword) == Script(("/first",))
 
 
@@ -401,50 +361,12 @@ def test_first_of_duplicate_server_scripts_wins(keyword):
 )
 def test_unusable_real_server_is_ignored_and_others_remain(text, reported):
     result = compiled(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{SERVER}\n{text}\n}}")
-    assert messages(result) == [reported]
+    assert messages(result) == [Like(reported)]
     assert [found.endpoint for found in result.configuration.virtual_servers[0].real_servers] == [Endpoint("10.0.0.1", 80)]
 
 
 def test_very_long_granularity_is_rejected_without_exception():
     assert service(f"persistence_granularity {'9' * 5000}").persistence_granularity == 32
-
-
-@pytest.mark.parametrize(
-    ("keyword", "low", "high", "step"),
-    [
-        ("weight", 1, 2**31 - 1, 1),
-        ("retry", 1, 2**32 - 1, 1),
-        ("delay_before_retry", 0, 31 * 86400, 0.5),
-        ("warmup", 0, 31 * 86400, 0.5),
-        ("connect_timeout", 0.001, 4294.967, 0.0005),
-        ("delay_loop", 0.001, 31 * 86400, 0.0005),
-        ("persistence_timeout", 0, 2678400, 1),
-        ("quorum", 0, 2**32 - 1, 1),
-        ("hysteresis", 0, 2**32 - 1, 1),
-        ("sorry_server 10.0.0.9", 0, 65535, 1),
-    ],
-)
-def test_numeric_service_keywords_enforce_their_range(keyword, low, high, step):
-    values = (low - step, low, high, high + step)
-    assert [out_of_range(with_service(f"{keyword} {value}")) for value in values] == [True, False, False, True]
-
-
-@pytest.mark.parametrize(
-    ("keyword", "low", "high", "step"),
-    [
-        ("weight", 0, 2**31 - 1, 1),
-        ("retry", 1, 2**32 - 1, 1),
-        ("delay_before_retry", 0, 31 * 86400, 0.5),
-        ("warmup", 0, 31 * 86400, 0.5),
-        ("connect_timeout", 0.001, 4294.967, 0.0005),
-        ("delay_loop", 0.001, 31 * 86400, 0.0005),
-        ("uthreshold", 0, 2**32 - 1, 1),
-        ("lthreshold", 0, 2**32 - 1, 1),
-    ],
-)
-def test_numeric_real_server_keywords_enforce_their_range(keyword, low, high, step):
-    values = (low - step, low, high, high + step)
-    assert [out_of_range(with_server(f"{keyword} {value}")) for value in values] == [True, False, False, True]
 
 
 def test_slow_start_is_inherited_and_requires_weight_above_1():
@@ -536,9 +458,7 @@ def pool(head, body):
 def test_sorry_server_of_other_ip_version_requires_tun_or_fullnat(line, kept):
     result = with_service(f"sorry_server fd00::9 80\n{line}")
     assert (result.configuration.virtual_servers[0].sorry_server is not None) is kept
-    assert (
-        "error: sorry server [fd00::9]:80 and the virtual server have different IP versions: ignored" in messages(result)
-    ) is not kept
+    assert (Like("error: sorry server [fd00::9]:80 … IP versions: ignored") in messages(result)) is not kept
 
 
 @pytest.mark.parametrize(

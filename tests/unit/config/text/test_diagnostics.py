@@ -127,13 +127,9 @@ def test_any_position_can_be_rendered(line, column, length):
     assert "^" in text
 
 
-def test_the_rest_of_a_secret_is_not_in_the_model_dump():
-    result = with_instance("authentication {\nauth_type PASS\nauth_pass hush-hush\n}")
-    assert "hush" not in repr(result.configuration)
-
-
 def text_of(result: Compiled) -> str:
-    """Return all diagnostics as rendered text, plus their raw fields."""
+    """Return all diagnostics as rendered text, plus their raw fields. There must be at least one."""
+    assert len(result.diagnostics)
     return rendered(result) + "".join(f"{f.message} {f.hint} {f.keyword}" for f in result.diagnostics)
 
 
@@ -156,9 +152,7 @@ def text_of(result: Compiled) -> str:
     ],
 )
 def test_secrets_are_not_in_diagnostics(body):
-    result = with_instance(body)
-    assert len(result.diagnostics)
-    assert "hush" not in text_of(result).replace("hush_key", "")
+    assert "hush" not in text_of(with_instance(body)).replace("hush_key", "")
 
 
 @pytest.mark.parametrize(
@@ -174,9 +168,7 @@ def test_secrets_are_not_in_diagnostics(body):
     ],
 )
 def test_top_level_secrets_are_not_in_diagnostics(line):
-    result = compiled(f"{line} # \u00a0\n{line}\u00a0\n{INSTANCE}")
-    assert len(result.diagnostics)
-    assert "hush" not in text_of(result)
+    assert "hush" not in text_of(compiled(f"{line} # \u00a0\n{line}\u00a0\n{INSTANCE}"))
 
 
 @pytest.mark.parametrize(
@@ -193,26 +185,19 @@ def test_top_level_secrets_are_not_in_diagnostics(line):
 )
 def test_secrets_from_macro_definitions_are_not_in_diagnostics(text):
     instance = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n"
-    result = compiled(text.replace("{INSTANCE}", instance) + "\n}\n")
-    assert len(result.diagnostics)
-    assert "hush" not in text_of(result)
+    assert "hush" not in text_of(compiled(text.replace("{INSTANCE}", instance) + "\n}\n"))
 
 
 @pytest.mark.parametrize(
     "line", ["lvs_sync_key hush", "lvs_sync_kye hush", "lvs_sync_key", "smtp_password hush", "smtp_pasword hush"]
 )
 def test_keys_and_passwords_are_not_in_diagnostics(line):
-    result = with_globals(line)
-    assert len(result.diagnostics)
-    assert "hush" not in text_of(result)
+    assert "hush" not in text_of(with_globals(line))
 
 
 @pytest.mark.parametrize("line", ["keys 1 hex:{}", "hex:{}", "auth_hmac hex:{}"])
 def test_hex_key_is_masked_in_any_position(line):
-    digits = "5a" * 32
-    result = with_instance("auth_hmac {\n" + line.format(digits) + "\n}")
-    assert len(result.diagnostics)
-    assert "5a5a" not in text_of(result)
+    assert "5a5a" not in text_of(with_instance("auth_hmac {\n" + line.format("5a" * 32) + "\n}"))
 
 
 @pytest.mark.parametrize(
@@ -261,16 +246,11 @@ def test_message_about_a_secret_does_not_show_that_it_is_one_of_its_words(compil
     assert messages(secret) == messages("q" * len(secret))
 
 
-def test_smtp_password_is_not_in_rendered_diagnostics():
-    result = with_globals("smtp_password hush-hush")
-    assert len(result.diagnostics)
-    assert "hush" not in rendered(result)
-
-
 @pytest.mark.parametrize(
     ("compile_with", "lines"),
     [
         (with_instance, "authentication {\nauth_type PASS\nauth_pass hush\n}"),
+        (with_instance, "authentication {\nauth_type PASS\nauth_pass hush-hush\n}"),
         (with_instance, "auth_hmac {\nkey 1 " + 8 * "hush" + "\nactive_key 1\n}"),
         (with_globals, "webhook https://192.0.2.1/hush"),
     ],

@@ -7,11 +7,11 @@ from relevo.config.text.includes import INCLUDES, MAX_INCLUDE_DEPTH
 from relevo.config.text.parse_tree import MAX_BLOCK_DEPTH, Statement, Tree, parse
 from relevo.config.text.position import Position, Step, StepKind
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line
-from tests.unit.config.compile_shortcuts import compiled, messages
+from tests.unit.config.compile_shortcuts import INSTANCE, compiled, messages
 
 SERVICE = "virtual_server 192.0.2.1 %d {\nprotocol TCP\n%s}\n"
 SERVER = "real_server 10.0.0.%d 80 {\nweight 2\nTCP_CHECK {\nretry 2\n}\n}\n"
-INSTANCE = "vrrp_instance VI {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n}\n"
+
 WHOLE = INSTANCE + SERVICE % (80, SERVER % 1 + SERVER % 2) + SERVICE % (443, SERVER % 3)
 LINES = WHOLE.splitlines()
 EXPECTED = compiled(WHOLE).configuration

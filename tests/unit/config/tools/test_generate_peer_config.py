@@ -13,6 +13,7 @@ from relevo.cli.pair import pair
 from relevo.config import HostEnvironment, Included, Severity, compile_text
 from relevo.config.tools.generate_peer_config import generate_peer, other_name
 from relevo.model.config_diff import differences
+from tests.unit.config.compile_shortcuts import Like
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 INSTANCE = "vrrp_instance V {{\n  interface eth0\n  virtual_router_id 1\n{}\n  virtual_ipaddress {{\n    10.0.0.1\n  }}\n}}\n"
@@ -103,9 +104,7 @@ def test_missing_priority_of_included_instance_is_not_inserted_elsewhere():
     text = "include role\nglobal_defs {\n}\n"
     generated = generate_peer(text, "f", lambda pattern, including: [Included("role", INSTANCE.format(""))])
     assert generated.text == text
-    assert [diagnostic.message for diagnostic in generated.diagnostics] == [
-        "the peer needs 'priority 150' here, but the line comes from an include or a macro"
-    ]
+    assert [diagnostic.message for diagnostic in generated.diagnostics] == [Like("the peer needs 'priority 150' … include …")]
 
 
 def test_name_with_spaces_keeps_its_quotes():
@@ -215,16 +214,13 @@ def test_node_names_are_replaced_and_node_specific_files_reported():
 @pytest.mark.parametrize("body", ["priority 150", "priority 100"])
 def test_weight_smaller_than_the_new_priority_gap_is_reported(body):
     tracking = body + "\ntrack_interface {{\neth1 weight {}\n}}"
-    assert messages(INSTANCE.format(tracking.format(-20))) == [
-        "if 'eth1' fails, 'V' has priority 130 and the peer has 100: no failover occurs"
-    ]
+    assert messages(INSTANCE.format(tracking.format(-20))) == [Like("if 'eth1' fails, 'V' … 130 … 100: no failover …")]
     assert messages(INSTANCE.format(tracking.format(-51))) == []
 
 
 def test_directors_line_is_suggested_if_missing():
-    text = INSTANCE.format("unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
-    assert generate_peer(text, "f").suggested_directors == "directors 10.0.0.2 10.0.0.3"
-    peer = generate_peer(f"global_defs {{\ndirectors 10.0.0.2 10.0.0.3\n}}\n{text}", "f")
+    assert generate_peer(UNICAST, "f").suggested_directors == "directors 10.0.0.2 10.0.0.3"
+    peer = generate_peer(f"global_defs {{\ndirectors 10.0.0.2 10.0.0.3\n}}\n{UNICAST}", "f")
     assert (peer.suggested_directors, "directors 10.0.0.2 10.0.0.3" in peer.text) == ("", True)
 
 

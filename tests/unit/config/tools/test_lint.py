@@ -20,6 +20,10 @@ def instance(more: str = "") -> str:
     return INSTANCE % ("A", "eth0", 1, "192.0.2.1", more)
 
 
+def on_plane(tmp_path: Path, plane: str, text: str) -> list[dict]:
+    return run_check(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n{text}\n", "--offline")
+
+
 def lint_messages(tmp_path: Path, text: str) -> list[tuple[str, str]]:
     assert not compile_text(text, "f").diagnostics, "keepalived -t and relevo run --strict pass the file"
     return words_and_messages(run_check(tmp_path, text, "--offline"), text)
@@ -55,7 +59,7 @@ def test_ineffective_persistence_engine_is_a_warning(tmp_path: Path, plane: str,
     service = (
         f"virtual_server 192.0.2.1 5060 {{\nprotocol UDP\n{timeout}\npersistence_engine sip\nreal_server 10.0.0.1 {{\n}}\n}}"
     )
-    diagnostics = run_check(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n{service}\n", "--offline")
+    diagnostics = on_plane(tmp_path, plane, service)
     found = [(each["severity"], each["line"], warning in each["message"]) for each in diagnostics if "engine" in each["keyword"]]
     assert found == [("warning", 7, True)] * bool(warning)
 
@@ -89,12 +93,8 @@ def test_weight_with_nopreempt_is_reported(tmp_path: Path, more: str, weight: in
 def test_mail_server_behind_source_nat_gets_a_note(
     tmp_path: Path, plane: str, port: int, kind: str, server: str, count: int
 ) -> None:
-    diagnostics = run_check(
-        tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n" + SERVICE % (port, kind, port, server), "--offline"
-    )
-    assert [(diagnostic["severity"], "open relay" in diagnostic["message"]) for diagnostic in diagnostics] == [
-        ("note", True)
-    ] * count
+    notes = on_plane(tmp_path, plane, SERVICE % (port, kind, port, server))
+    assert [(note["severity"], "open relay" in note["message"]) for note in notes] == [("note", True)] * count
 
 
 @pytest.mark.parametrize(("version", "notes"), [("v2", 1), ("off", 0)])
@@ -106,7 +106,7 @@ def test_sorry_server_with_proxy_protocol_gets_only_a_note(tmp_path: Path, versi
 
 
 def test_database_behind_source_nat_gets_a_note_on_any_virtual_port(tmp_path: Path) -> None:
-    (note,) = run_check(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
+    (note,) = on_plane(tmp_path, "proxy", SERVICE % (6446, "NAT", 3306, ""))
     assert (note["severity"], "max_connect_errors blocks all clients" in note["message"]) == ("note", True)
 
 
@@ -122,9 +122,9 @@ def test_database_port_in_a_range_gets_a_note_only_if_it_reaches_the_server(tmp_
 @pytest.mark.parametrize("plane", ["ipvs", "proxy", "ebpf"])
 @pytest.mark.parametrize(("last", "severity"), [(16_384, "note"), (16_385, "warning")])
 def test_data_planes_without_ranges_state_their_limit(tmp_path: Path, plane: str, last: int, severity: str) -> None:
-    text = f"global_defs {{\ndata_plane {plane}\n}}\nvirtual_server_group G {{\n192.0.2.80 1-{last}\n}}\n"
+    text = f"virtual_server_group G {{\n192.0.2.80 1-{last}\n}}\n"
     text += "virtual_server group G {\nprotocol TCP\nreal_server 10.0.0.1 80 {\n}\n}\n"
-    diagnostics = run_check(tmp_path, text, "--offline")
+    diagnostics = on_plane(tmp_path, plane, text)
     stated = [(diagnostic["severity"], "at most 16384" in diagnostic["message"]) for diagnostic in diagnostics]
     assert stated == ([] if plane == "ebpf" else [(severity, True)])
 
@@ -154,37 +154,24 @@ def test_slow_start_gets_a_note_if_the_scheduler_ignores_it(tmp_path: Path, sche
 
 
 @pytest.mark.parametrize(
-    ("vip", "setting", "check", "is_reported"),
+    ("vip", "setting", "method", "check", "is_reported"),
     [
-        ("fd02::100/64", "no_accept", "", True),
-        ("fd02::100/64", "accept", "", False),
-        ("fd02::100/64 preferred_lft 0", "no_accept", "", False),
-        ("fd02::100/64", "no_accept", "bindto fd02::1", False),
-        ("fd03::100/64", "no_accept", "", False),
+        ("fd02::100/64", "no_accept", "NAT", "", True),  # the servers' gateway, at which no_accept blocks their replies
+        ("fd02::100/64", "accept", "NAT", "", False),
+        ("fd02::100/64 preferred_lft 0", "no_accept", "NAT", "", False),
+        ("fd02::100/64", "no_accept", "NAT", "bindto fd02::1", False),
+        ("fd03::100/64", "no_accept", "NAT", "", False),
+        ("fd01::80/64", "", "DR", "", True),  # the service's address, which the servers have too
+        ("fd01::80/64", "", "TUN", "", True),
+        ("fd01::80/64", "", "NAT", "", False),
+        ("fd01::80/128", "", "DR", "", False),
+        ("fd01::80/64 preferred_lft 0", "", "DR", "", False),
+        ("fd01::80/64", "", "DR", "bindto fd01::1", False),
     ],
 )
-def test_ipv6_gateway_vip_that_no_accept_blocks_is_the_source_of_the_checks(tmp_path, vip, setting, check, is_reported):
+def test_ipv6_vip_that_breaks_checks_as_their_source_is_reported(tmp_path, vip, setting, method, check, is_reported):
     text = INSTANCE % ("A", "eth0", 1, vip, setting)
-    server = f"real_server fd02::11 80 {{\nTCP_CHECK {{\n{check}\n}}\n}}"
-    text += f"virtual_server fd01::80 80 {{\nprotocol TCP\nlb_kind NAT\n{server}\n}}\n"
-    hints = [each["hint"] for each in run_check(tmp_path, text, "--offline") if "health checks fail" in each["message"]]
-    assert hints == ["add preferred_lft 0 to that address"] * is_reported
-
-
-@pytest.mark.parametrize(
-    ("vip", "method", "check", "is_reported"),
-    [
-        ("fd01::80/64", "DR", "", True),
-        ("fd01::80/64", "TUN", "", True),
-        ("fd01::80/64", "NAT", "", False),
-        ("fd01::80/128", "DR", "", False),
-        ("fd01::80/64 preferred_lft 0", "DR", "", False),
-        ("fd01::80/64", "DR", "bindto fd01::1", False),
-    ],
-)
-def test_ipv6_vip_that_the_servers_have_is_the_source_of_their_checks(tmp_path, vip, method, check, is_reported):
-    text = INSTANCE % ("A", "eth0", 1, vip, "")
-    server = f"real_server fd01::11 80 {{\nTCP_CHECK {{\n{check}\n}}\n}}"
+    server = f"real_server {'fd02::11' if setting else 'fd01::11'} 80 {{\nTCP_CHECK {{\n{check}\n}}\n}}"
     text += f"virtual_server fd01::80 80 {{\nprotocol TCP\nlb_kind {method}\n{server}\n}}\n"
     hints = [each["hint"] for each in run_check(tmp_path, text, "--offline") if "health checks fail" in each["message"]]
     assert hints == ["add preferred_lft 0 to that address"] * is_reported

@@ -4,23 +4,16 @@ import msgspec
 import pytest
 
 from relevo.model import ParameterMatch, Script, Tracked, TrackerKind, TrackFile, TrackProcess, VrrpScript
-from tests.unit.config.compile_shortcuts import SECURED, compiled, messages
+from tests.unit.config.compile_shortcuts import SECURED, Like, compiled, messages, with_instance
 
 INTERFACE, SCRIPT, FILE, PROCESS, SERVICE, BFD = TrackerKind
 SERVER = "virtual_server 192.0.2.80 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\n}\n}\n"
 
 
-def instance(name, body, number=1):
-    head = f"vrrp_instance {name} {{\ninterface eth0\nvirtual_router_id {number}\n"
-    return f"{head}virtual_ipaddress {{\n192.0.2.{number}\n}}\n{body}\n}}\n"
-
-
 def tracking(body, outside="", group=""):
     """Compile one instance with ``body``. ``outside`` is declared before it."""
-    text = SECURED + outside + instance("VI", body)
-    if group:
-        text += f"vrrp_sync_group G {{\ngroup {{\nVI\n}}\n{group}\n}}\n"
-    return compiled(text)
+    sync_group = f"vrrp_sync_group G {{\ngroup {{\nVI\n}}\n{group}\n}}\n" if group else ""
+    return with_instance(body, sync_group, above=SECURED + outside)
 
 
 def tracked(body, outside="", group=""):
@@ -29,7 +22,7 @@ def tracked(body, outside="", group=""):
 
 def declared(body):
     """Return the trackers that ``body`` declares. The instance tracks ``chk``, so that the script is not dropped."""
-    return compiled(SECURED + body + instance("VI", "track_script {\nchk\n}")).configuration.trackers
+    return tracking("track_script {\nchk\n}", body).configuration.trackers
 
 
 def chk(body=""):
@@ -153,8 +146,8 @@ def test_track_line_uses_own_or_declared_weight(body, expected):
     ("body", "message", "expected"),
     [
         ("track_script {\nnone\n}", "error: track_script 'none' is not declared: ignored, as in keepalived", ()),
-        ("track_file {\nnone\n}", "error: track_file 'none' is not declared: ignored, as in keepalived", ()),
-        ("track_process {\nnone\n}", "error: track_process 'none' is not declared: ignored, as in keepalived", ()),
+        ("track_file {\nnone\n}", "error: track_file 'none' is not declared…", ()),
+        ("track_process {\nnone\n}", "error: track_process 'none' is not declared…", ()),
         ("track_virtual_server {\n192.0.2.81 80\n}", "error: virtual server '192.0.2.81 80' does not exist: ignored", ()),
         (
             "track_script {\nchk\nchk weight 1\n}",
@@ -174,7 +167,7 @@ def test_track_line_uses_own_or_declared_weight(body, expected):
 )
 def test_track_list_problems_are_reported(body, message, expected):
     result = tracking(body, SOURCES + SERVER)
-    assert message in messages(result)
+    assert Like(message) in messages(result)
     assert result.configuration.vrrp_instances[0].tracked == expected
 
 
@@ -199,8 +192,8 @@ def test_weights_are_dropped_without_sync_group_tracking_weight():
         "warning: the line is ignored, as in keepalived: the sync group has no sync_group_tracking_weight",  # chk
         "warning: the weight applies although the sync group has no sync_group_tracking_weight: "
         "keepalived also applies it, despite logging the opposite",  # eth1
-        "warning: the line is ignored, as in keepalived: the sync group has no sync_group_tracking_weight",  # mode
-        "warning: the weight is ignored, as in keepalived: the sync group has no sync_group_tracking_weight",  # plain
+        Like("warning: the line is ignored…"),  # mode
+        Like("warning: the weight is ignored…: the sync group has no sync_group_tracking_weight"),  # plain
     ]
 
 
@@ -240,13 +233,9 @@ def test_group_weights_are_0_if_member_is_address_owner():
     ],
 )
 def test_tracker_declared_after_use_is_ignored_with_an_error(block, line):
-    found = {}
-    for where in ("above", "below"):
-        instance = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n10.0.0.1\n}}\n{line}\n}}"
-        result = compiled("\n".join((block, instance) if where == "above" else (instance, block)))
-        found[where] = result.configuration.vrrp_instances[0].tracked
-        assert any("is declared after this line" in message for message in messages(result)) == (where == "below")
-    assert (len(found["above"]), found["below"]) == (1, ())
+    above, below = with_instance(line, above=f"{block}\n"), with_instance(line, block)
+    assert [len(result.configuration.vrrp_instances[0].tracked) for result in (above, below)] == [1, 0]
+    assert [Like("error: … is declared after this line…") in messages(result) for result in (above, below)] == [False, True]
 
 
 def test_file_check_is_ignored_if_track_file_has_no_file():
@@ -269,6 +258,6 @@ def test_bfd_session_with_duplicate_addresses_is_ignored(line, names):
 
 
 def test_script_weight_out_of_range_is_reported_and_used():
-    result = compiled(chk("weight -300") + "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\ntrack_script {\nchk\n}\n}")
+    result = tracking("track_script {\nchk\n}", chk("weight -300"))
     assert any("weight -300 is outside -253..253" in message for message in messages(result))
     assert result.configuration.vrrp_instances[0].tracked == (Tracked(SCRIPT, "chk", -300),)

@@ -4,7 +4,7 @@ import pytest
 
 from relevo.model import Endpoint, Script, Tracked, TrackerKind
 from relevo.model.trackers import PassesOn
-from tests.unit.config.compile_shortcuts import SECURED, compiled
+from tests.unit.config.compile_shortcuts import SECURED, Like, compiled
 
 TCP = "TCP_CHECK {\nconnect_port 80\n}"
 
@@ -66,7 +66,7 @@ def test_misc_check_is_a_script():
         (f"{TCP}\ninterval 0.01", "the minimum interval of a check is 0.1 s, which is used"),
         (f"{TCP}\nuser nobody", "'user' has no effect outside the check"),
         ("TCP_CHECK {\nconnect_port 80\nretry 3\n}", "'retry' has no effect in a vrrp_script"),
-        ("TCP_CHECK {\n}", "TCP_CHECK has no port to connect to: it can never pass"),
+        ("TCP_CHECK {\n}", Like("TCP_CHECK has no port to connect …")),
         ("FILE_CHECK {\ntrack_file f\n}", "FILE_CHECK cannot be in a vrrp_script: ignored"),
         (f"{TCP}\npasses_on one_node\nweight 20", "the weight of 'chk' is ignored, because it has passes_on"),
     ],

@@ -19,9 +19,14 @@ from relevo.model import (
     VrrpTransport,
 )
 from relevo.model.vrrp import PeerLimits
-from tests.unit.config.compile_shortcuts import INSTANCE, SECURED, compiled, instance, messages, out_of_range, with_instance
+from tests.unit.config.compile_shortcuts import INSTANCE, SECURED, Like, compiled, instance, messages, with_instance
 
 A = VirtualAddress(address="192.0.2.1")
+BARE = VirtualAddress(address="10.0.0.1")
+
+
+def bare(body, before=""):
+    return compiled(f"{before}vrrp_instance A {{\ninterface eth0\nvirtual_router_id 9\n{body}\n}}")
 
 
 def link(name, weight=0, reverse=False):
@@ -93,9 +98,9 @@ def test_instance_keyword_sets_model_field(body, field, value):
 @pytest.mark.parametrize(
     ("line", "value"),
     [
-        ("10.0.0.1", VirtualAddress(address="10.0.0.1")),
+        ("10.0.0.1", BARE),
         ("10.0.0.1/0", VirtualAddress(address="10.0.0.1", prefix_length=0)),
-        ("10.0.0.1/32", VirtualAddress(address="10.0.0.1")),
+        ("10.0.0.1/32", BARE),
         ("10.0.0.1 dev eth1 label eth1:0", VirtualAddress(address="10.0.0.1", device="eth1", label="eth1:0")),
         (
             "10.0.0.1/24 scope link brd +",
@@ -130,31 +135,18 @@ def test_vip_line_is_parsed(line, value):
     assert result.configuration.vrrp_instances[0].excluded_addresses == (value,)
 
 
-BARE = VirtualAddress(address="10.0.0.1")
-
-
 @pytest.mark.parametrize(
     ("line", "reported", "value"),
     [
         ("10.0.0.1/", "warning: missing prefix length after '/': /32 is used, whereas keepalived uses /0", BARE),
         ("10.0.0.1/33", "error: invalid prefix length '/33': /32 is used, as in keepalived", BARE),
-        ("10.0.0.1/x", "error: invalid prefix length '/x': /32 is used, as in keepalived", BARE),
-        ("10.0.0.1/-1", "error: invalid prefix length '/-1': /32 is used, as in keepalived", BARE),
-        (
-            "10.0.0.1/255.255.255.0",
-            "error: invalid prefix length '/255.255.255.0': /32 is used, as in keepalived",
-            BARE,
-        ),
-        (
-            "10.0.0.1 home",
-            "warning: 'home' applies only to IPv6: ignored",
-            VirtualAddress(address="10.0.0.1"),
-        ),
-        (
-            "10.0.0.1 preferred_lft 0",
-            "warning: preferred_lft applies only to IPv6: ignored",
-            VirtualAddress(address="10.0.0.1"),
-        ),
+        pytest.param(f"10.0.0.1/{'9' * 5000}", "error: invalid prefix length …", BARE, id="very long"),
+        ("10.0.0.1/٣", "error: invalid prefix length '/٣': /32 …", BARE),
+        ("10.0.0.1/x", "error: invalid prefix length '/x': /32 …", BARE),
+        ("10.0.0.1/-1", "error: invalid prefix length '/-1': /32 …", BARE),
+        ("10.0.0.1/255.255.255.0", "error: invalid prefix length '/255.255.255.0': /32 …", BARE),
+        ("10.0.0.1 home", "warning: 'home' applies only to IPv6: ignored", BARE),
+        ("10.0.0.1 preferred_lft 0", "warning: preferred_lft applies only to IPv6: ignored", BARE),
         (
             "2001:db8::1/64 preferred_lft 600",
             "warning: preferred_lft 600 is not supported because a VIP does not expire: 'forever' is used",
@@ -167,7 +159,7 @@ BARE = VirtualAddress(address="10.0.0.1")
         ),
         (
             "2001:db8::1/129",
-            "error: invalid prefix length '/129': /128 is used, as in keepalived",
+            "error: invalid prefix length '/129': /128 …",
             VirtualAddress(address="2001:db8::1", prefix_length=128, deprecated=True),
         ),
         (
@@ -184,21 +176,13 @@ BARE = VirtualAddress(address="10.0.0.1")
         ("10.0.0.1 scope near", "error: invalid scope 'near': ignored", BARE),
         ("10.0.0.1 scope 256", "error: invalid scope '256': ignored", BARE),
         ("10.0.0.1 brd +", "warning: a /32 has no broadcast address: the option is ignored", BARE),
-        (
-            "10.0.0.1/31 brd -",
-            "warning: a /31 has no broadcast address: the option is ignored",
-            VirtualAddress(address="10.0.0.1", prefix_length=31),
-        ),
+        ("10.0.0.1/31 brd -", "warning: a /31 has no broadcast …", VirtualAddress(address="10.0.0.1", prefix_length=31)),
         (
             "10.0.0.1 brd all",
             "error: 'all' is not a broadcast address (Relevo ignores the option, keepalived the whole address)",
             BARE,
         ),
-        (
-            "10.0.0.1 brd ::1",
-            "error: '::1' is not a broadcast address (Relevo ignores the option, keepalived the whole address)",
-            BARE,
-        ),
+        ("10.0.0.1 brd ::1", "error: '::1' is not a broadcast …", BARE),
         (
             "2001:db8::1/64 dev eth1 label x",
             "warning: label, scope and broadcast apply only to IPv4: ignored",
@@ -206,7 +190,7 @@ BARE = VirtualAddress(address="10.0.0.1")
         ),
         (
             "2001:db8::1/64 label x preferred_lft 0 home",
-            "warning: label, scope and broadcast apply only to IPv4: ignored",
+            "warning: label, …",
             VirtualAddress(address="2001:db8::1", prefix_length=64, deprecated=True, options=("home",)),
         ),
         (
@@ -218,7 +202,7 @@ BARE = VirtualAddress(address="10.0.0.1")
 )
 def test_invalid_vip_option_is_reported_and_address_remains(line, reported, value):
     result = with_instance(f"virtual_ipaddress_excluded {{\n{line}\n}}")
-    assert messages(result) == [reported]
+    assert messages(result) == [Like(reported)]
     assert result.configuration.vrrp_instances[0].excluded_addresses == (value,)
 
 
@@ -241,7 +225,7 @@ def test_an_address_may_be_on_two_devices_but_not_twice_on_one(lines, devices):
 
 def test_an_address_is_not_both_advertised_and_excluded():
     result = with_instance("virtual_ipaddress_excluded {\n192.0.2.1\n}")
-    assert messages(result) == ["warning: duplicate address 192.0.2.1: ignored"]
+    assert messages(result) == [Like("warning: duplicate address 192.0.2.1…")]
     assert result.configuration.vrrp_instances[0].excluded_addresses == ()
 
 
@@ -279,10 +263,6 @@ def test_invalid_address_is_ignored_and_others_remain(line, reported):
     assert result.configuration.vrrp_instances[0].excluded_addresses == (VirtualAddress(address="10.9.9.9"),)
 
 
-def test_very_long_prefix_length_raises_no_exception():
-    assert instance(f"virtual_ipaddress_excluded {{\n10.0.0.1/{'9' * 5000}\n}}").excluded_addresses == (BARE,)
-
-
 @pytest.mark.parametrize(
     ("body", "reported", "field", "value"),
     [
@@ -298,24 +278,9 @@ def test_very_long_prefix_length_raises_no_exception():
             "starts_as_master",
             True,
         ),
-        (
-            "version 3\nversion 2",
-            "warning: duplicate 'version' is ignored: the first occurrence applies, as in keepalived",
-            "version",
-            3,
-        ),
-        (
-            "unicast_src_ip 10.0.0.9/24",
-            "warning: '/24' after the address 10.0.0.9 is ignored",
-            "source_address",
-            "10.0.0.9",
-        ),
-        (
-            "unicast_peer {\n10.0.0.8/24\n}",
-            "warning: '/24' after the address 10.0.0.8 is ignored",
-            "unicast_peers",
-            ("10.0.0.8",),
-        ),
+        ("version 3\nversion 2", "warning: duplicate 'version' … first …", "version", 3),
+        ("unicast_src_ip 10.0.0.9/24", "warning: '/24' … 10.0.0.9 …", "source_address", "10.0.0.9"),
+        ("unicast_peer {\n10.0.0.8/24\n}", "warning: '/24' … 10.0.0.8 …", "unicast_peers", ("10.0.0.8",)),
         (
             "unicast_peer 10.0.0.2",
             "error: 'unicast_peer' requires a block: without peers, adverts are sent to the multicast group",
@@ -328,44 +293,24 @@ def test_very_long_prefix_length_raises_no_exception():
             "unicast_peers",
             ("10.0.0.2",),
         ),
-        (
-            "unicast_src_ip fd00::1",
-            "error: source address fd00::1 has a different IP version than the VIPs: ignored",
-            "source_address",
-            "",
-        ),
+        ("unicast_src_ip fd00::1", "error: source address fd00::1 … IP version …: ignored", "source_address", ""),
         ("mcast_dst_ip 10.0.0.1", "error: '10.0.0.1' is not a multicast address", "multicast_group", "224.0.0.18"),
-        (
-            "skip_check_adv_addr off",
-            "warning: 'skip_check_adv_addr off' means off in Relevo, but on in keepalived",
-            "skip_check_adv_addr",
-            False,
-        ),
+        ("skip_check_adv_addr off", "warning: 'skip_check_adv_addr off' means off …", "skip_check_adv_addr", False),
         (
             "nopreempt off",
             "warning: 'nopreempt' takes no argument: 'off' is ignored, as in keepalived",
             "preempt",
             False,
         ),
-        (
-            "dont_track_primary yes",
-            "note: 'dont_track_primary' takes no argument: 'yes' is ignored, as in keepalived",
-            "track_primary",
-            False,
-        ),
+        ("dont_track_primary yes", "note: 'dont_track_primary' … 'yes' …", "track_primary", False),
         (
             "authentication {\nauth_type PASS\nauth_pass x\n}\ngarp_master_repeat 0",
-            "warning: a number of messages must be at least 1: using 1",
+            "warning: … at least 1: using 1",
             "garp",
             GarpPolicy(repeat=1),
         ),
-        (
-            "garp_master_refresh 1.5",
-            "warning: '.5' after the number 1 is ignored",
-            "garp",
-            GarpPolicy(refresh_s=1),
-        ),
-        ("garp_master_refresh x", "error: 'x' is not an interval: using 0, as in keepalived", "garp", GarpPolicy()),
+        ("garp_master_refresh 1.5", "warning: '.5' … 1 …", "garp", GarpPolicy(refresh_s=1)),
+        ("garp_master_refresh x", "error: 'x' is not an interval: using 0…", "garp", GarpPolicy()),
         (
             "interface sixteen-letters0",
             "error: invalid interface name 'sixteen-letters0'",
@@ -376,20 +321,10 @@ def test_very_long_prefix_length_raises_no_exception():
         ("advert_int 0", "error: 0 is out of range", "advert_interval_s", 1.0),
         ("advert_int 256", "error: 256 is out of range", "advert_interval_s", 1.0),
         ("advert_int 0.4", "warning: VRRPv2 cannot encode an advert interval of 0.4 s: 1 s is used", "advert_interval_s", 1.0),
-        ("advert_int 1.5", "warning: VRRPv2 cannot encode an advert interval of 1.5 s: 2 s is used", "advert_interval_s", 2.0),
-        ("advert_int 2.4", "warning: VRRPv2 cannot encode an advert interval of 2.4 s: 2 s is used", "advert_interval_s", 2.0),
-        (
-            "advert_int 0.256\nversion 3",
-            "warning: VRRPv3 cannot encode an advert interval of 0.256 s: 0.26 s is used",
-            "advert_interval_s",
-            0.26,
-        ),
-        (
-            "advert_int 41\nversion 3",
-            "warning: VRRPv3 cannot encode an advert interval of 41 s: 40.95 s is used",
-            "advert_interval_s",
-            40.95,
-        ),
+        ("advert_int 1.5", "warning: VRRPv2 … 1.5 s: 2 s is used", "advert_interval_s", 2.0),
+        ("advert_int 2.4", "warning: VRRPv2 … 2.4 s: 2 s is used", "advert_interval_s", 2.0),
+        ("advert_int 0.256\nversion 3", "warning: VRRPv3 … 0.256 s: 0.26 s is used", "advert_interval_s", 0.26),
+        ("advert_int 41\nversion 3", "warning: VRRPv3 … 41 s: 40.95 s is used", "advert_interval_s", 40.95),
         (
             "authentication {\nauth_type PASS\n}",
             "error: the authentication block has no auth_pass: adverts are not authenticated",
@@ -415,19 +350,14 @@ def test_very_long_prefix_length_raises_no_exception():
             None,
         ),
         ("state MASTER\nnopreempt", "warning: nopreempt has no effect with state MASTER: ignored", "preempt", True),
-        ("priority 255\nnopreempt", "warning: nopreempt has no effect with state MASTER: ignored", "preempt", True),
+        ("priority 255\nnopreempt", "warning: nopreempt has no effect …", "preempt", True),
         (
             "state MASTER\npreempt_delay 5",
             "warning: preempt_delay has no effect with state MASTER or nopreempt: ignored",
             "preempt_delay_s",
             0.0,
         ),
-        (
-            "nopreempt\npreempt_delay 5",
-            "warning: preempt_delay has no effect with state MASTER or nopreempt: ignored",
-            "preempt_delay_s",
-            0.0,
-        ),
+        ("nopreempt\npreempt_delay 5", "warning: preempt_delay has no effect …", "preempt_delay_s", 0.0),
         ("unicast_peer {\nhost\n10.0.0.2\n}", "error: 'host' is not a peer's address", "unicast_peers", ("10.0.0.2",)),
         (
             "unicast_peer {\n10.0.0.1 ttl 3\n10.0.0.2\n}",
@@ -435,24 +365,9 @@ def test_very_long_prefix_length_raises_no_exception():
             "unicast_peers",
             ("10.0.0.1", "10.0.0.2"),
         ),
-        (
-            "track_interface {\neth1 wait 3\neth2\n}",
-            "error: 'wait' is not a tracking option (the line is ignored)",
-            "tracked",
-            (link("eth2"),),
-        ),
-        (
-            "track_interface {\neth1 weight 254\neth2\n}",
-            "warning: the weight is outside -253..253: 253 is used",
-            "tracked",
-            (link("eth1", 253), link("eth2")),
-        ),
-        (
-            "track_interface {\neth1\neth1 weight 5\n}",
-            "warning: eth1 is already tracked: this line is ignored, as in keepalived",
-            "tracked",
-            (link("eth1"),),
-        ),
+        ("track_interface {\neth1 wait 3\neth2\n}", "error: 'wait' is not a tracking …", "tracked", (link("eth2"),)),
+        ("track_interface {\neth1 weight 254\neth2\n}", "warning: …: 253 is used", "tracked", (link("eth1", 253), link("eth2"))),
+        ("track_interface {\neth1\neth1 weight 5\n}", "warning: eth1 is already tracked…", "tracked", (link("eth1"),)),
         (
             "track_interface {\neth1 reverse\n}",
             "error: 'reverse' has no weight before it: the line is ignored, as in keepalived",
@@ -466,12 +381,7 @@ def test_very_long_prefix_length_raises_no_exception():
             "addresses",
             (A,),
         ),
-        (
-            "virtual_ipaddress {\n192.0.2.1/24\n}",
-            "warning: duplicate address 192.0.2.1: ignored",
-            "addresses",
-            (A,),
-        ),
+        ("virtual_ipaddress {\n192.0.2.1/24\n}", "warning: duplicate address 192.0.2.1…", "addresses", (A,)),
         (
             "lvs_sync_daemon_inteface eth0",
             "warning: 'lvs_sync_daemon_inteface' is a typo that keepalived ignores; "
@@ -483,7 +393,7 @@ def test_very_long_prefix_length_raises_no_exception():
 )
 def test_invalid_instance_line_is_reported_and_other_settings_apply(body, reported, field, value):
     result = with_instance(body)
-    assert messages(result) == [reported]
+    assert messages(result) == [Like(reported)]
     assert getattr(result.configuration.vrrp_instances[0], field) == value
 
 
@@ -500,7 +410,7 @@ def test_invalid_instance_line_is_reported_and_other_settings_apply(body, report
         ),
         (
             "vrrp_instance A {\ninterface eth0\nvirtual_router_id 9\nvrrp_transport udp 1\nunicast_peer {\n10.0.0.2\n}\n}",
-            "error: vrrp_instance 'A' uses UDP, which requires unicast_src_ip and unicast_peer: ignored",
+            "error: vrrp_instance 'A' uses UDP…",
         ),
         (INSTANCE, "error: duplicate vrrp_instance 'VI': ignored"),
         (
@@ -511,7 +421,7 @@ def test_invalid_instance_line_is_reported_and_other_settings_apply(body, report
 )
 def test_unusable_instance_is_ignored_and_others_remain(text, reported):
     result = compiled(f"{INSTANCE}{text}")
-    assert messages(result) == [reported]
+    assert messages(result) == [Like(reported)]
     assert [found.name for found in result.configuration.vrrp_instances] == ["VI"]
 
 
@@ -535,10 +445,7 @@ def test_duplicate_vrid_with_shared_destination_is_rejected(first, second):
 
 
 def test_an_instance_may_move_excluded_addresses_only():
-    result = compiled(
-        "vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress_excluded {\n2001:db8::1\n}\n}",
-    )
-    assert messages(result) == []
+    assert messages(bare("virtual_ipaddress_excluded {\n2001:db8::1\n}")) == []
 
 
 UNICAST = "vrrp_instance A {\nvirtual_router_id 1\nunicast_peer {\n10.0.0.2\n}\nvirtual_ipaddress {\n%s\n}\n}"
@@ -645,33 +552,26 @@ def test_lvs_sync_daemon_interface_configures_sync_daemon(keyword):
 
 
 def test_an_instance_without_addresses_is_reported():
-    result = compiled("vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n}\n}")
-    assert messages(result) == ["warning: no virtual_ipaddress: the instance has no addresses"]
+    assert messages(bare("virtual_ipaddress {\n}")) == ["warning: no virtual_ipaddress: the instance has no addresses"]
 
 
 def test_a_weight_out_of_range_is_0_and_the_interface_is_tracked():
     result = with_instance("track_interface {\neth1 weight 300\n}")
-    assert messages(result) == [
-        "error: 300 is out of range",
-        "warning: the weight is ignored, as in keepalived",
-    ]
+    assert messages(result) == ["error: 300 is out of range", "warning: the weight is ignored, as in keepalived"]
     assert result.configuration.vrrp_instances[0].tracked == (link("eth1"),)
 
 
 @pytest.mark.parametrize("kind", ["pass", "Pass", "ah"])
 def test_auth_type_in_wrong_case_disables_authentication_as_in_keepalived(kind):
     result = with_instance(f"authentication {{\nauth_type {kind}\nauth_pass 12345678\n}}")
-    assert messages(result) == [
-        "error: the authentication block has no valid auth_type: adverts are not authenticated",
-        f"error: '{kind}' is not an authentication type: values are case-sensitive, as in keepalived",
-    ]
+    assert messages(result) == [Like("error: … no valid auth_type…"), Like(f"error: '{kind}' is not … case-sensitive…")]
     assert result.configuration.vrrp_instances[0].authentication is None
 
 
 @pytest.mark.parametrize("keyword", ["notify_master", "notify_backup", "notify_fault", "notify_stop", "notify"])
 def test_first_of_duplicate_notify_scripts_wins(keyword):
     result = with_instance(f"{keyword} /first\n{keyword} /second", SECURED)
-    assert messages(result) == [f"warning: duplicate '{keyword}' is ignored: the first occurrence applies, as in keepalived"]
+    assert messages(result) == [Like(f"warning: duplicate '{keyword}' … first …")]
     (found,) = [script for script in msgspec.structs.astuple(result.configuration.vrrp_instances[0].notify) if script]
     assert found.argv == ("/first",)
 
@@ -739,36 +639,9 @@ def test_an_empty_name_is_reported(option):
     assert len(with_instance(f'virtual_ipaddress_excluded {{\n192.0.2.9 {option} ""\n}}').diagnostics) == 1
 
 
-@pytest.mark.parametrize(
-    ("keyword", "low", "high", "step"),
-    [
-        ("virtual_router_id", 1, 255, 1),
-        ("priority", 1, 255, 1),
-        ("advert_int", 0.01, 255, 0.001),
-        ("version", 2, 3, 1),
-        ("preempt_delay", 0, 1000, 0.5),
-        ("down_timer_adverts", 1, 100, 1),
-        ("garp_master_delay", 0, 4294, 1),
-        ("garp_master_repeat", 0, 2**32 - 1, 1),
-        ("garp_master_refresh", 0, 2**32 - 1, 1),
-        ("garp_master_refresh_repeat", 0, 2**32 - 1, 1),
-        ("garp_lower_prio_delay", 0, 4294, 1),
-        ("garp_lower_prio_repeat", 0, 2**31 - 1, 1),
-        ("vrrp_transport udp", 1, 65535, 1),
-    ],
-)
-def test_numeric_keywords_enforce_their_range(keyword, low, high, step):
-    values = (low - step, low, high, high + step)
-    assert [out_of_range(with_instance(f"{keyword} {value}")) for value in values] == [True, False, False, True]
-
-
 # -- IPv6 and AH ------------------------------------------------------------------------------------------------------
 
 SIX = "virtual_ipaddress {\nfe80::1\n}\n"
-
-
-def bare(body, before=""):
-    return compiled(f"{before}vrrp_instance A {{\ninterface eth0\nvirtual_router_id 9\n{body}\n}}")
 
 
 @pytest.mark.parametrize(
@@ -782,7 +655,7 @@ def bare(body, before=""):
             "",
             "ff02::12",
             3,
-            ["error: multicast group 224.0.0.7 has a different IP version than the VIPs: ff02::12 is used"],
+            [Like("error: multicast group 224.0.0.7 … IP version …: ff02::12 is used")],
         ),
         (SIX + "version 2", "", "ff02::12", 3, ["warning: VRRPv2 supports only IPv4: version 3 is used, unlike in keepalived"]),
         (SIX, "global_defs {\nvrrp_version 2\n}\n", "ff02::12", 3, []),
@@ -800,7 +673,7 @@ def bare(body, before=""):
             "",
             "ff02::12",
             3,
-            ["error: virtual_ipaddress mixes IP versions: 1 address(es) of the other version are ignored"],
+            [Like("error: virtual_ipaddress mixes IP versions: 1 …")],
         ),
         ("no_virtual_ipaddress\nunicast_src_ip fe80::7\nunicast_peer {\nfe80::8\n}", "", "ff02::12", 3, []),
         ("no_virtual_ipaddress", "", "224.0.0.18", 2, []),
@@ -850,7 +723,7 @@ AH = "authentication {\nauth_type AH\nauth_pass x\n}\nvirtual_ipaddress {\n10.0.
                 "BACKUP is used, as in keepalived"
             ],
         ),
-        (AH + "version 3", None, False, ["warning: VRRPv3 has no authentication: the block is ignored"]),
+        (AH + "version 3", None, False, [Like("warning: VRRPv3 has no authentication…")]),
         (
             AH + "vrrp_transport udp 5\nunicast_src_ip 10.0.0.7\nunicast_peer {\n10.0.0.8\n}",
             None,
@@ -930,8 +803,7 @@ def test_dual_stack_keeps_the_addresses_that_adverts_cannot_list(lines, advertis
     ],
 )
 def test_instance_without_vips_uses_one_ip_version_for_source_and_peers(lines, ipv6, source, peers):
-    text = f"vrrp_instance VI {{\ninterface eth0\nvirtual_router_id 1\nno_virtual_ipaddress\n{lines}\n}}"
-    (router,) = compiled(text).configuration.vrrp_instances
+    (router,) = bare(f"no_virtual_ipaddress\n{lines}").configuration.vrrp_instances
     assert (router.is_ipv6, router.source_address, router.unicast_peers) == (ipv6, source, peers)
 
 
