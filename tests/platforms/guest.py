@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.conftest import program
-from tests.platforms.network import GuideNetwork
 from tests.support.qemu import CLOCK, FASTER_KERNEL, MACHINES
+from tests.system.network import GuideNetwork
 
 PORTS: Final = ("lb1-outside", "lb1-inside", "lb2-outside", "lb2-inside")
 """The switch ports of the guest's interfaces eth0 to eth3."""

@@ -11,10 +11,10 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.platforms.client import Connection, query_udp
 from tests.platforms.guest import Guest, build_image
-from tests.platforms.network import DR_SERVERS, GATEWAY, GATEWAY6, MAIL_SERVER, NAT_SERVERS, NAT_SERVERS6, VIP, VIP6, GuideNetwork
 from tests.support.waiting import wait_until
+from tests.system.client import Connection, query_udp
+from tests.system.network import DR_SERVERS, GATEWAY, GATEWAY6, MAIL_SERVER, NAT_SERVERS, NAT_SERVERS6, VIP, VIP6, GuideNetwork
 
 SUITES = {"6.1": "bookworm", "6.12": "trixie"}
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -85,7 +85,7 @@ vrrp_instance VI_1 {{
 """
 
 
-class Pair:
+class GuestPair:
     def __init__(self, guest: Guest, network: GuideNetwork) -> None:
         self.run, self.network = guest.run, network
 
@@ -120,7 +120,7 @@ class Pair:
 
     def has_connections(self, node: str, connections: list[Connection]) -> bool:
         table = self.run(f"sleep {POLL_S}; relevo connections --state ESTABLISHED --run-dir {RUN_DIRS[node]}")
-        return all(f":{each.socket.getsockname()[1]} " in table for each in connections)
+        return all(each.is_listed_in(table) for each in connections)
 
 
 def transfer(connections: list[Connection]) -> None:
@@ -129,7 +129,7 @@ def transfer(connections: list[Connection]) -> None:
 
 
 @contextlib.contextmanager
-def booted_pair(platform: str, package: Path, upgrade: Path | None = None) -> Iterator[Pair]:
+def booted_pair(platform: str, package: Path, upgrade: Path | None = None) -> Iterator[GuestPair]:
     """Boot a guest and install ``package``. The package ``upgrade`` is only stored, as ``/root/upgrade.deb``."""
     kernel, architecture = platform.split("-")
     with tempfile.TemporaryDirectory(prefix="guest-", dir="/var/tmp") as image:
@@ -138,4 +138,4 @@ def booted_pair(platform: str, package: Path, upgrade: Path | None = None) -> It
             release, machine = guest.run("uname -rm").split()
             assert release.startswith(f"{kernel}.") and machine == MACHINES[architecture]
             guest.run(SETUP)
-            yield Pair(guest, network)
+            yield GuestPair(guest, network)

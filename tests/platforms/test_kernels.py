@@ -16,7 +16,7 @@ import pytest
 from tests.conftest import program
 from tests.platforms import PLATFORMS
 from tests.platforms.guest import PORTS
-from tests.platforms.pair import MACHINES, RUN_DIRS, START_LB2, TIMEOUT_S, Pair, booted_pair, configuration, transfer
+from tests.platforms.pair import MACHINES, RUN_DIRS, START_LB2, TIMEOUT_S, GuestPair, booted_pair, configuration, transfer
 from tests.releases.builds import ROOT
 from tests.support.waiting import wait_until
 
@@ -37,19 +37,19 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module", params=PLATFORMS)
-def pair(request: pytest.FixtureRequest, packages: Path) -> Iterator[Pair]:
+def pair(request: pytest.FixtureRequest, packages: Path) -> Iterator[GuestPair]:
     (package,) = packages.glob(f"*_{request.param.split('-')[1]}.deb")
     with booted_pair(request.param, package) as booted:
         yield booted
 
 
 @pytest.fixture(scope="module")
-def emails(pair: Pair) -> list[Message]:
+def emails(pair: GuestPair) -> list[Message]:
     return pair.network.start_mail_server()
 
 
 @pytest.fixture(params=["ipvs", "ebpf", "proxy"])
-def plane(request: pytest.FixtureRequest, pair: Pair) -> Iterator[str]:
+def plane(request: pytest.FixtureRequest, pair: GuestPair) -> Iterator[str]:
     """Configure both nodes for a data plane, and stop them afterwards."""
     dashboard = "web {\nlisten 127.0.0.1\n}" if request.param == "proxy" else ""  # it starts slowly, and once is enough
     pair.configure(configuration(request.param, 150) + dashboard, configuration(request.param, 100))
@@ -61,7 +61,7 @@ def plane(request: pytest.FixtureRequest, pair: Pair) -> Iterator[str]:
     assert not re.search("Traceback|Call [Tt]race", journal)
 
 
-def test_traffic_and_failovers(pair: Pair, emails: list[Message], plane: str) -> None:
+def test_traffic_and_failovers(pair: GuestPair, emails: list[Message], plane: str) -> None:
     pair.run("systemctl start relevo")
     pair.wait_for_state("lb1", "MASTER")
     pair.run(START_LB2)
@@ -93,6 +93,6 @@ def test_traffic_and_failovers(pair: Pair, emails: list[Message], plane: str) ->
     wait_until(lambda: any(f"{plane}-150" in email["Subject"] for email in emails), TIMEOUT_S, "an alert has arrived")
 
 
-def test_doctor_finds_the_sandbox(pair: Pair) -> None:
+def test_doctor_finds_the_sandbox(pair: GuestPair) -> None:
     report = {line["name"]: line for line in json.loads(pair.run("relevo doctor --json"))}
     assert report["isolation"]["ok"], report["isolation"]

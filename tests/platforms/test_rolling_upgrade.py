@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.platforms.client import Connection
-from tests.platforms.network import DR_SERVERS, VIP
-from tests.platforms.pair import RUN_DIRS, START_LB2, TIMEOUT_S, Pair, booted_pair, configuration, transfer
+from tests.platforms.pair import RUN_DIRS, START_LB2, TIMEOUT_S, GuestPair, booted_pair, configuration, transfer
 from tests.releases.builds import released_package
 from tests.support.clients import counting_results
 from tests.support.waiting import wait_until
+from tests.system.client import Connection, request
+from tests.system.network import DR_SERVERS, VIP
 from tests.system.queued_emails import assert_delivered_once, queued_emails
 
 pytestmark = [pytest.mark.full, pytest.mark.slow]
@@ -31,7 +31,7 @@ PAUSE_S = 0.2
 
 
 @pytest.fixture
-def pair(package: Path) -> Iterator[Pair]:
+def pair(package: Path) -> Iterator[GuestPair]:
     if os.geteuid() != 0:
         pytest.skip("not root: no system can be booted")
     with booted_pair("6.1-amd64", released_package(), upgrade=package) as booted:
@@ -40,11 +40,11 @@ def pair(package: Path) -> Iterator[Pair]:
         assert "Traceback" not in journal
 
 
-def queues(pair: Pair) -> dict[str, list[str]]:
+def queues(pair: GuestPair) -> dict[str, list[str]]:
     return {sender: queued_emails(pair, directory) for sender, directory in STATE_DIRS.items()}
 
 
-def tc_filters(pair: Pair) -> set[str]:
+def tc_filters(pair: GuestPair) -> set[str]:
     """Return the tc filters of both nodes. The line of a BPF filter has the ID of its program."""
     found = set()
     for node in RUN_DIRS:
@@ -55,7 +55,7 @@ def tc_filters(pair: Pair) -> set[str]:
     return found
 
 
-def wait_for_roles(pair: Pair, master: str, backup: str, connections: list[Connection]) -> None:
+def wait_for_roles(pair: GuestPair, master: str, backup: str, connections: list[Connection]) -> None:
     """Wait until the backup could take over. The nodes have a warning as long as there is no mail server."""
     pair.wait_for_state(master, "MASTER", healthy=False)
     pair.wait_for_state(backup, "BACKUP", healthy=False)
@@ -63,12 +63,7 @@ def wait_for_roles(pair: Pair, master: str, backup: str, connections: list[Conne
 
 
 @pytest.mark.parametrize("plane", ["ipvs", "ebpf"])
-def test_upgrade_loses_nothing_and_leaves_no_filter_of_the_release(pair: Pair, package: Path, plane: str) -> None:
-    def request() -> None:
-        connection = Connection(pair.network, *next(services))
-        with connection.socket:
-            connection.echo()
-
+def test_upgrade_loses_nothing_and_leaves_no_filter_of_the_release(pair: GuestPair, package: Path, plane: str) -> None:
     pair.configure(configuration(plane, 100), configuration(plane, 150))
     pair.run(START_LB2)
     pair.wait_for_state("lb2", "MASTER", healthy=False)
@@ -84,7 +79,10 @@ def test_upgrade_loses_nothing_and_leaves_no_filter_of_the_release(pair: Pair, p
         assert {each.split()[0] for each in released_filters} == RUN_DIRS.keys()
 
     services, sending = itertools.cycle([(VIP, 80), (VIP, 81)]), itertools.cycle(busy)
-    with counting_results(request, PAUSE_S) as requests, counting_results(lambda: next(sending).echo(), PAUSE_S) as echoes:
+    with (
+        counting_results(lambda: request(pair.network, *next(services)), PAUSE_S) as requests,
+        counting_results(lambda: next(sending).echo(), PAUSE_S) as echoes,
+    ):
         pair.run("dpkg --force-unsafe-io,depends --install /root/upgrade.deb")  # it restarts lb1, which is the backup
         pair.wait_for_state("lb1", "BACKUP", healthy=False)
         pair.relevo("lb2", "failover VI_1")
@@ -105,6 +103,6 @@ def test_upgrade_loses_nothing_and_leaves_no_filter_of_the_release(pair: Pair, p
     wait_until(lambda: not any(queues(pair).values()), TIMEOUT_S, "the alerts are sent", interval_s=3)
     for sender, queued in after.items():
         assert queued[: len(before[sender])] == before[sender]
-        assert_delivered_once(queued, [email["Message-ID"] for email in emails if sender in email["X-Peer"]])
+        assert_delivered_once(queued, emails, sender)
     LOG.info("filters of the release: %d; filters now: %d", len(released_filters), len(tc_filters(pair)))
     LOG.info("new connections: %d; echoes: %d; alerts: %d", requests["ok"], echoes["ok"], sum(map(len, after.values())))

@@ -81,9 +81,9 @@ GROUPS: Final = (
     Group("linux", ("tests/platforms/test_kernels.py",), variants=PLATFORMS),
     Group("process-events", ("tests/platforms/test_process_events.py",)),
     Group("python-versions", ("tests/platforms/test_python_versions.py",)),
-    Group("ansible", ("tests/platforms/test_ansible.py",)),
-    Group("sudo-changes", ("tests/platforms/test_changes_with_sudo.py",), reads=("docs/guides",)),
-    Group("init", ("tests/platforms/test_init_and_join.py",), parts=2, reads=("README.md",)),
+    Group("ansible", ("tests/system/test_ansible.py",)),
+    Group("sudo-changes", ("tests/system/test_changes_with_sudo.py",), reads=("docs/guides",)),
+    Group("init", ("tests/system/test_init_and_join.py",), parts=2, reads=("README.md",)),
     Group("upgrade", ("tests/platforms/test_rolling_upgrade.py",), variants=("ipvs", "ebpf")),
     Group("soak", ("tests/deployments/soak",), processes=3),
 )

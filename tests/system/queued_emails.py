@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from email.message import Message
 from typing import Protocol
 
 QUEUED_EMAILS = "cat {}/mail/*.mail 2>/dev/null || true"
@@ -18,8 +19,9 @@ def queued_emails(system: System, state_dir: str = STATE_DIR) -> list[str]:
     return re.findall(r'"identification":"(.*?)"', system.run(QUEUED_EMAILS.format(state_dir)))
 
 
-def assert_delivered_once(queued: list[str], received: list[str]) -> None:
+def assert_delivered_once(queued: list[str], emails: list[Message], sender: str) -> None:
     """The message ID of a batch consists of the number of its alerts and the ID of the first."""
+    received = [email["Message-ID"] for email in emails if sender in email["X-Peer"]]
     position = 0
     for count, first in re.findall(r"^<(?:(\d{1,4})\.)?(.*)$", "\n".join(received), re.MULTILINE):
         assert queued[position : position + 1] in ([f"<{first}"], []), f"queued {queued}, received {received}"

@@ -6,167 +6,137 @@
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from tests.support.clients import repeating
 from tests.support.waiting import wait_until
-from tests.system.booted import BootedSystem
+from tests.system.client import HELD, Connection, surviving_connections
+from tests.system.network import DR_SERVERS, MAIL_SERVER, VIP
 from tests.system.queued_emails import QUEUED_EMAILS, STATE_DIR, assert_delivered_once, queued_emails
+from tests.system.site import FILE, BootedSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.full]
 
 LOG = logging.getLogger(__name__)
-HELD = 50
-INSTANCE = """
-global_defs {
+INSTANCE = f"""
+global_defs {{
     script_user root
     vrrp_garp_master_refresh 1
-}
-vrrp_instance VI_1 {
-    interface east0
+}}
+vrrp_instance VI_1 {{
+    interface eth0
     virtual_router_id 61
     priority %d
-    virtual_ipaddress {
-        10.7.0.100/24
-    }
-}
+    virtual_ipaddress {{
+        {VIP}/24
+    }}
+}}
 """
-SERVICE = """
-global_defs {
-    notification_email { admin@example.com }
+SERVICE = f"""
+global_defs {{
+    notification_email {{ admin@example.com }}
     notification_email_from relevo@example.com
-    smtp_server 127.0.0.1 2525
+    smtp_server {MAIL_SERVER}
     smtp_alert yes
-    lvs_sync_daemon east0 VI_1
-}
-virtual_server 10.7.0.100 80 {
+    lvs_sync_daemon eth0 VI_1
+}}
+virtual_server {VIP} 80 {{
     protocol TCP
     lb_algo rr
     lb_kind DR
     delay_loop 1
-    real_server 10.7.0.3 80 { TCP_CHECK { connect_timeout 1 } }
-}
+    real_server {DR_SERVERS[0]} 80 {{ TCP_CHECK {{ connect_timeout 1 }} }}
+}}
 """
-"""Configured only while both directors run Relevo, because keepalived cannot balance on a kernel without IPVS."""
-NETWORK = """
-ip link add east type bridge
-ip link set east up
-ip link add east0 type veth peer name east1
-ip link set east1 master east up
-ip addr add 10.7.0.1/24 dev east0
-ip link set east0 up
-for side in "peer 10.7.0.2" "farm 10.7.0.3" "visitor 10.7.0.9"; do
-    set -- $side
-    ip netns add $1
-    ip link add at-$1 type veth peer name east0 netns $1
-    ip link set at-$1 master east up
-    ip -n $1 addr add $2/24 dev east0
-    ip -n $1 link set east0 up
-    ip -n $1 link set lo up
-done
-ip netns exec farm sh -c "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore; echo 2 >/proc/sys/net/ipv4/conf/all/arp_announce"
-ip -n farm addr add 10.7.0.100/32 dev lo
-"""
-PEER = "systemd-run -q --unit=peer -p KillMode=mixed ip netns exec peer"
-RELEVO = "sh -c 'mount -t bpf bpf /sys/fs/bpf; exec relevo-keepalived -n -f /root/peer.conf -p /run/peer.pid'"
-KEEPALIVED = "keepalived -n -f /root/peer.conf -p /run/peer.pid -r /run/peer-vrrp.pid -c /run/peer-checkers.pid"
-
-FARM = "systemd-run -q --unit=farm ip netns exec farm python3 /root/connections.py serve 80"
+"""Configured only while both nodes run Relevo, because keepalived cannot balance on a kernel without IPVS."""
+LOCAL_PORT = 7
+LOCAL_SERVICE = f"""systemd-run -q python3 -c 'import socket
+server = socket.create_server(("", {LOCAL_PORT}))
+while True:
+    server.accept()[0].send(b"served")'"""
+REQUEST_TIMEOUT_S = 0.2
+PEER = "systemd-run -q --unit=peer -p KillMode=mixed {program} -n -f {file} -p /run/peer.pid"
+"""The backup runs each program by its command line, and the master by its unit."""
 
 
-class Pair:
-    """The booted system is the master. Its peer runs in a network namespace inside it."""
+class MigrationSite(BootedSite):
+    """Both nodes have a local service behind the VIP."""
 
-    def __init__(self, system: BootedSystem) -> None:
-        self.system = system
-        self.run = system.run
-        self._results_file = system.root / "root" / "asked"
-        self.write_configs("")
-        self.run(NETWORK)
-        self.run(FARM)
-        for unit, host in ("local", ""), ("remote", "ip netns exec peer"):
-            self.run(f"systemd-run -q --unit={unit} {host} python3 /root/connections.py serve 7")
+    def configure(self, more: str) -> None:
+        for node, priority in zip(self.nodes, (150, 100), strict=True):
+            node.configure(INSTANCE % priority + more)
 
-    def write_configs(self, more: str) -> None:
-        """Write the configuration of both directors."""
-        (self.system.root / "etc" / "keepalived").mkdir(exist_ok=True)
-        (self.system.root / "etc" / "keepalived" / "keepalived.conf").write_text(INSTANCE % 150 + more)
-        (self.system.root / "root" / "peer.conf").write_text(INSTANCE % 100 + more)
+    def _is_served(self) -> bool:
+        try:
+            connection = Connection(self, VIP, LOCAL_PORT, REQUEST_TIMEOUT_S)
+        except OSError:
+            return False
+        connection.socket.close()
+        return connection.server == "served"
 
-    def has_address(self) -> bool:
-        return "10.7.0.100" in self.run("ip -br addr show east0")
-
-    def start_client(self) -> None:
-        """Start the client that sends requests."""
-        where = "-p StandardOutput=truncate:/root/asked"
-        self.run(f"systemd-run -q --unit=asker {where} ip netns exec visitor python3 /root/connections.py probe 10.7.0.100 7")
-
-    def step(self, name: str, *commands: str) -> int:
-        """Run commands and wait until this system holds the VIP again; return the number of requests that failed in that time."""
-        before = self._results_file.stat().st_size
-        for command in commands:
-            self.run(command)
-        wait_until(self.has_address, 30, f"{name}: the VIP is back")
-        length = self._results_file.stat().st_size
-        wait_until(lambda: "." * 20 in self._results_file.read_text()[length:], 30, f"{name}: requests succeed")
-        results = self._results_file.read_text()[before:]
-        LOG.info("%s: %d requests, %d failed", name, len(results), results.count("!"))
-        return results.count("!")
+    def step(self, name: str, *, master: str = ":", backup: str = ":") -> int:
+        """Run commands and wait until the master has the VIP again; return the number of requests that failed in that time."""
+        results: list[bool] = []
+        with repeating(lambda: results.append(self._is_served())):
+            self.nodes[0].run(master)
+            self.nodes[1].run(backup)
+            wait_until(self.nodes[0].has_vip, 30, f"{name}: the VIP is back")
+            start = len(results)
+            wait_until(lambda: results[start:][-20:] == [True] * 20, 30, f"{name}: requests succeed")
+        LOG.info("%s: %d requests, %d failed", name, len(results), results.count(False))
+        return results.count(False)
 
 
 @pytest.fixture
-def pair(system: BootedSystem) -> Iterator[Pair]:
-    yield Pair(system)
-    system.run("systemctl stop asker peer local remote farm holder mails", check=False)
-    system.run("ip netns del peer; ip netns del farm; ip netns del visitor; ip link del east0; ip link del east", check=False)
+def site(keepalived_image: Path) -> Iterator[MigrationSite]:
+    with MigrationSite(keepalived_image) as built:
+        built.boot(2)
+        built.configure("")
+        built.run(LOCAL_SERVICE)
+        yield built
 
 
-def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> None:
-    run, step = pair.run, pair.step
-    run(f"{PEER} {KEEPALIVED}; systemctl enable --now keepalived")
-    wait_until(pair.has_address, 30, "keepalived is master")
-    pair.start_client()
+def test_migration_from_keepalived_upgrade_and_migration_back(site: MigrationSite) -> None:
+    master, backup = site.nodes
+    run, step = master.run, site.step
+    backup.run(PEER.format(program="keepalived", file=FILE))
+    run("systemctl enable --now keepalived")
+    wait_until(master.has_vip, 30, "keepalived is master")
 
-    assert step("Relevo is installed", "dpkg -i /root/relevo.deb") == 0
+    assert step("Relevo is installed", master="dpkg -i /root/relevo.deb", backup="dpkg -i /root/relevo.deb") == 0
     assert "keepalived is running with this file" in run("relevo check")
-    assert step("the backup is replaced", "systemctl stop peer", f"{PEER} {RELEVO}") == 0
-    step("the master is replaced", "systemctl disable --now keepalived", "systemctl enable --now relevo-keepalived")
-    assert run("pgrep -xc keepalived --ns 1 --nslist net").strip() == "2", "monitoring counts these processes"
+    start_relevo = PEER.format(program="relevo-keepalived", file=FILE)
+    assert step("the backup is replaced", backup=f"systemctl stop peer && {start_relevo}") == 0
+    step("the master is replaced", master="systemctl disable --now keepalived && systemctl enable --now relevo-keepalived")
+    assert run("pgrep -xc keepalived").strip() == "2", "monitoring counts these processes"
     assert "Entering MASTER STATE" in run("journalctl -u keepalived -t Keepalived_vrrp _PID=$(cat /run/keepalived.pid)")
-    assert step("the package keepalived is upgraded", "dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0
-    assert step("the package keepalived is removed", "dpkg -r keepalived") == 0
-    assert step("the package keepalived is installed", "dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0
+    assert step("the package keepalived is upgraded", master="dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0
+    assert step("the package keepalived is removed", master="dpkg -r keepalived") == 0
+    assert step("the package keepalived is installed", master="dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0
 
-    pair.write_configs(SERVICE)
-    assert step("both get a service", "systemctl reload keepalived; kill -HUP $(cat /run/peer.pid)") == 0
-    wait_until(lambda: run("relevo status", check=False).count("TCP_CHECK ok") == 1, 30, "its server is up")
-    run("systemctl stop farm")
+    site.configure(SERVICE)
+    assert step("both get a service", master="systemctl reload keepalived", backup="kill -HUP $(cat /run/peer.pid)") == 0
+    wait_until(lambda: master.relevo("status").count("TCP_CHECK ok") == 1, 30, "its server is up")
+    site.hosts[DR_SERVERS[0]].ip("link set eth0 down")
     wait_until(lambda: run(QUEUED_EMAILS.format(STATE_DIR)).count("DOWN") == 2, 30, "alerts are queued without a mail server")
-    run(FARM)
-    wait_until(lambda: "TCP_CHECK ok" in run("relevo status", check=False), 30, "its server is up again")
-    run("rm -f /root/over; relevo server 10.7.0.100:80 10.7.0.3:80 weight 7 --keep")
-    holding = f"ip netns exec visitor python3 /root/connections.py hold 10.7.0.100 80 {HELD} /root/over"
-    run(f"systemd-run -q --unit=holder -p StandardOutput=truncate:/root/held {holding}")
-    held = pair.system.root / "root" / "held"
-    wait_until(lambda: held.exists() and "held" in held.read_text(), 20, "connections are held")
-    wait_until(
-        lambda: str(HELD) in run("ip netns exec peer relevo sync status --run-dir /run/relevo-peer-*"), 20, "they are synced"
-    )
-    step("Relevo is upgraded", "relevo failover VI_1", "dpkg -i /root/next.deb")
-    run("touch /root/over")
-    wait_until(lambda: "broken" in held.read_text(), 20, "the clients exit")
-    assert held.read_text().splitlines()[-1] == f"{HELD} held, 0 broken"
-    assert "weight 7" in run("relevo status", check=False), "the override is kept"
-    waiting = queued_emails(pair.system)
-    run("systemd-run -q --unit=mails -p StandardOutput=truncate:/root/mails python3 /root/connections.py inbox 2525")
-    wait_until(lambda: run(QUEUED_EMAILS.format(STATE_DIR)) == "", 90, "the emails are sent")
-    mails = (pair.system.root / "root" / "mails").read_text()
-    assert_delivered_once(waiting, re.findall(r"^Message-ID: (.*)$", mails, re.MULTILINE))
+    site.hosts[DR_SERVERS[0]].ip("link set eth0 up")
+    for node, options in ((master, ""), (backup, "--run-dir /run/relevo-peer-*")):
+        wait_until(lambda: "TCP_CHECK ok" in node.relevo(f"status {options}"), 30, "its server is up again")  # noqa: B023
+    run(f"relevo server {VIP}:80 {DR_SERVERS[0]}:80 weight 7 --keep")
+    with surviving_connections(site):
+        wait_until(lambda: str(HELD) in backup.run("relevo sync status --run-dir /run/relevo-peer-*"), 20, "they are synced")
+        step("Relevo is upgraded", master="relevo failover VI_1 && dpkg -i /root/next.deb")
+    assert "weight 7" in master.relevo("status"), "the override is kept"
+    waiting = queued_emails(master)
+    emails = site.start_mail_server()
+    wait_until(lambda: not queued_emails(master), 90, "the emails are sent")
+    assert_delivered_once(waiting, emails, master.address)
 
-    pair.write_configs("")
-    assert step("the service is removed", "systemctl reload keepalived") == 0
-    step("Relevo is removed", "dpkg -r relevo", "systemctl enable --now keepalived")
-    assert step("Relevo is purged", "dpkg -P relevo") == 0
+    site.configure("")
+    assert step("the service is removed", master="systemctl reload keepalived") == 0
+    step("Relevo is removed", master="dpkg -r relevo && systemctl enable --now keepalived")
+    assert step("Relevo is purged", master="dpkg -P relevo") == 0
     assert run("systemctl is-active keepalived").strip() == "active"

@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import program
 from tests.platforms.packages.commands import clone, run
-from tests.platforms.packages.network import NatNetwork
+from tests.system.network import GuideNetwork
 
 SIGNER = "release@example.com"
 
@@ -47,6 +47,6 @@ def tmpfs(release: Path) -> Iterator[Path]:
 
 
 @pytest.fixture
-def network(ebpf: None) -> Iterator[NatNetwork]:
-    with NatNetwork() as made:
+def network(ebpf: None) -> Iterator[GuideNetwork]:
+    with GuideNetwork() as made:
         yield made

@@ -6,19 +6,21 @@ The RPM also runs on Debian, with Debian's ``rpm``. Empty packages tell its data
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from tests.platforms.packages.commands import ROOT, only, run
-from tests.platforms.packages.network import NODES, VIP, NatNetwork, Relevo, await_state, configuration, echoes
-from tests.system.booted import DIRECTOR, BootedSystem, make_root
+from tests.system.booted import debian_image
+from tests.system.client import Connection, request
+from tests.system.nat import assert_failover, configuration, wait_for_state
+from tests.system.network import NAT_SERVERS, VIP
+from tests.system.site import FILE, BootedNode, BootedSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
-FILE = "/etc/keepalived/keepalived.conf"
 OBSOLETE = "/usr/lib/relevo/lib/python3.11/site-packages/obsolete"
 """A Python package that only the older version contains."""
 OTHER_RPMS = {
@@ -54,7 +56,6 @@ class Manager:
 DPKG = Manager("dpkg --install /root/{}.deb", "dpkg --verify relevo", "dpkg --remove relevo")
 RPM = Manager("rpm --upgrade /root/{}.rpm", "rpm --verify relevo", "rpm --erase relevo")
 both_managers = pytest.mark.parametrize("manager", [DPKG, RPM], ids=["deb", "rpm"])
-Boot = Callable[[int], BootedSystem]
 
 
 def build_rpm(spec: Path, top: Path, target: Path, *macros: str) -> None:
@@ -76,82 +77,68 @@ def build_older_packages(home: Path, top: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def clean_root(release: Path, tmpfs: Path) -> Path:
+def image(release: Path, tmpfs: Path) -> Iterator[Path]:
     """A minimal system that has the packages in /root."""
-    top, root = tmpfs, tmpfs / "root"
-    make_root(root, f"{DIRECTOR},rpm")
-    shutil.copy(only(release, f"*_{run('dpkg', '--print-architecture').strip()}.deb"), root / "root/relevo.deb")
-    shutil.copy(only(release, "*.rpm"), root / "root/relevo.rpm")
-    build_older_packages(root / "root", top)
-    for name, body in OTHER_RPMS.items():
-        (top / "spec").write_text(f"Name: {name}\nVersion: 1\nRelease: 1\nSummary: none\nLicense: none\n{body}\n")
-        build_rpm(top / "spec", top, root / f"root/{name}.rpm")
-    (root / "usr/lib/systemd/system-preset/99-default.preset").write_text("disable *\n")  # as on Fedora and RHEL
-    (root / "root/.rpmmacros").write_text("%_dbpath /var/lib/rpm\n")
-    return root
+    with debian_image("rpm", relevo=only(release, f"*_{run('dpkg', '--print-architecture').strip()}.deb")) as root:
+        shutil.copy(only(release, "*.rpm"), root / "root/relevo.rpm")
+        build_older_packages(root / "root", tmpfs)
+        for name, body in OTHER_RPMS.items():
+            (tmpfs / "spec").write_text(f"Name: {name}\nVersion: 1\nRelease: 1\nSummary: none\nLicense: none\n{body}\n")
+            build_rpm(tmpfs / "spec", tmpfs, root / f"root/{name}.rpm")
+        (root / "usr/lib/systemd/system-preset/99-default.preset").write_text("disable *\n")  # as on Fedora and RHEL
+        (root / "root/.rpmmacros").write_text("%_dbpath /var/lib/rpm\n")
+        yield root
 
 
 @pytest.fixture
-def boot(clean_root: Path, network: NatNetwork) -> Boot:
-    """Return a function that boots a copy of the root as a node, with its configuration but without Relevo."""
-
-    def boot_node(node: int) -> BootedSystem:
-        root = clean_root.with_name(f"node{node}")
-        run("cp", "-a", clean_root, root)
-        network.callback(shutil.rmtree, root)
-        (root / "root/conf").write_text(configuration(node))
-        system = BootedSystem(root)
-        network.callback(system.close)
-        network.attach(node, f"/proc/{system.init_pid()}/ns/net")
-        system.run(f"{RPM.install.format('system')} && install -D -m 644 /root/conf {FILE}")
-        return system
-
-    return boot_node
+def site(image: Path, ebpf: None) -> Iterator[BootedSite]:
+    with BootedSite(image) as built:
+        yield built
 
 
-def relevo(system: BootedSystem) -> Relevo:
-    return lambda arguments: system.run(f"relevo {arguments}", check=False)
-
-
-def main_pid(system: BootedSystem, unit: str) -> int:
-    return int(system.run(f"systemctl show --value --property MainPID {unit}"))
+def boot(site: BootedSite, count: int) -> list[BootedNode]:
+    """Boot nodes that have their configuration, but not Relevo."""
+    for node in site.boot(count):
+        node.file("/root/conf").write_text(configuration(node.number))
+        node.run(f"{RPM.install.format('system')} && install -D -m 644 /root/conf {FILE}")
+    return site.nodes
 
 
 @both_managers
-def test_pair_fails_over_and_removal_keeps_configuration_and_state(manager: Manager, boot: Boot, network: NatNetwork) -> None:
-    master, backup = map(boot, NODES)
+def test_pair_fails_over_and_removal_keeps_configuration_and_state(manager: Manager, site: BootedSite) -> None:
+    master, backup = boot(site, 2)
     for system, unit in (master, "relevo"), (backup, "relevo-keepalived"):
         system.run(manager.install.format("relevo"))
         states = system.run(f"systemctl is-enabled {unit}; systemctl is-active {unit}", check=False)
         assert states.split() == ["disabled", "inactive"]
         system.run(f"systemctl enable --now {unit}")
-    await_state(relevo(master), "MASTER")
+    wait_for_state(master.relevo, "MASTER")
     assert master.run("ps -o user= -C relevo-vrrp").split() == ["relevo"]
     assert master.run(manager.verify) == ""
     master.run("/usr/lib/relevo/bin/python3 -c 'import relevo.probes.mysql, relevo.probes.pgsql'")
-    master.run(f"relevo server {VIP}:80 10.6.0.2:8000 weight 7 --keep --reason before-removal")
+    master.run(f"relevo server {VIP}:80 {NAT_SERVERS[0]}:80 weight 7 --keep --reason before-removal")
 
-    network.assert_failover(relevo(master), relevo(backup), lambda: master.run(manager.remove))
+    assert_failover(site, master.relevo, backup.relevo, lambda: master.run(manager.remove))
     backup.run(manager.remove)
     for system in master, backup:
         assert system.run("pgrep -a relevo; find /etc /usr /sys/fs/bpf -name '*relevo*' -o -lname '*relevo*'") == ""
-        assert VIP not in system.run("ip address")
+        assert not system.has_vip()
         system.run(f"cmp /root/conf {FILE}")
     master.run(f"{manager.install.format('relevo')} && systemctl start relevo")
-    await_state(relevo(master), "MASTER")
+    wait_for_state(master.relevo, "MASTER")
     assert "before-removal" in master.run("relevo status --json")
 
 
 @both_managers
-def test_upgrade_restarts_the_service_and_keeps_connections(manager: Manager, boot: Boot, network: NatNetwork) -> None:
-    system = boot(1)
+def test_upgrade_restarts_the_service_and_keeps_connections(manager: Manager, site: BootedSite) -> None:
+    (system,) = boot(site, 1)
     system.run(f"{manager.install.format('older')} && systemctl enable --now relevo")
-    await_state(relevo(system), "MASTER")
-    connection, before = network.open_connection(), main_pid(system, "relevo")
+    wait_for_state(system.relevo, "MASTER")
+    connection, before = Connection(site), system.main_pid()
     system.run(manager.install.format("relevo"))
-    await_state(relevo(system), "MASTER")
-    assert main_pid(system, "relevo") != before
-    assert echoes(connection)
+    wait_for_state(system.relevo, "MASTER")
+    assert system.main_pid() != before
+    connection.echo()
     system.run(f"systemctl is-enabled relevo && test ! -e {OBSOLETE}")
     assert system.run("find /usr/lib/relevo -name 'supervisor.*.pyc'"), "the bytecode is compiled"
 
@@ -166,27 +153,28 @@ def test_upgrade_restarts_the_service_and_keeps_connections(manager: Manager, bo
     ids=["unreadable", "invalid"],
 )
 def test_upgrade_with_a_bad_configuration_leaves_the_daemon_running(
-    manager: Manager, unit: str, mistake: str, reason: str, boot: Boot, network: NatNetwork
+    manager: Manager, unit: str, mistake: str, reason: str, site: BootedSite
 ) -> None:
-    system = boot(1)
+    (system,) = boot(site, 1)
     system.run("""mkdir /etc/sysconfig && echo 'KEEPALIVED_OPTIONS="-f /root/conf"' >/etc/sysconfig/keepalived""")
     system.run(f"{manager.install.format('older')} && systemctl start {unit}")
-    await_state(relevo(system), "MASTER")
-    connection, before = network.open_connection(), main_pid(system, unit)
+    wait_for_state(system.relevo, "MASTER")
+    connection, before = Connection(site), system.main_pid(unit)
     output = system.run(f"{mistake} && {manager.install.format('relevo')}")
-    assert main_pid(system, unit) == before
+    assert system.main_pid(unit) == before
     assert reason in output and f"{unit}.service was not restarted" in output
-    assert echoes(connection) and echoes(network.open_connection())
+    connection.echo()
+    request(site)
 
 
-def test_rpm_coexists_with_keepalived_and_follows_the_installed_pythons(boot: Boot) -> None:
-    system = boot(1)
+def test_rpm_coexists_with_keepalived_and_follows_the_installed_pythons(site: BootedSite) -> None:
+    (system,) = boot(site, 1)
     system.run("rpm --install /root/{keepalived,python3.12}.rpm && systemctl enable keepalived")
     system.run(f"{RPM.install.format('relevo')} && systemctl is-enabled keepalived")
     system.run(f"rpm --erase keepalived && cmp /root/conf {FILE} && systemctl start relevo")
     assert system.run("readlink /usr/lib/relevo/bin/python3") == "/usr/bin/python3.12\n"
-    before = main_pid(system, "relevo")
+    before = system.main_pid()
     system.run("rpm --erase python3.12")
     assert system.run("readlink /usr/lib/relevo/bin/python3") == "/usr/bin/python3.11\n"
-    assert main_pid(system, "relevo") not in (0, before)
+    assert system.main_pid() not in (0, before)
     assert "or python3.11) is needed by" in system.run("! rpm --erase system")

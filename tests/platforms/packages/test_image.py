@@ -11,7 +11,8 @@ import pytest
 
 from tests.conftest import program
 from tests.platforms.packages.commands import ROOT, only, run
-from tests.platforms.packages.network import NODES, VIP, NatNetwork, configuration
+from tests.system.nat import SYNCED_EBPF, assert_failover, configuration
+from tests.system.network import VIP, GuideNetwork
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -36,16 +37,19 @@ def podman(release: Path, tmpfs: Path) -> Podman:
     return command
 
 
-def start(podman: Podman, network: NatNetwork, node: int, plane: str, host: Path) -> tuple[str, ...]:
+def start(podman: Podman, network: GuideNetwork, node: int, plane: str, host: Path) -> tuple[str, ...]:
     """Start the container of a node, with its volumes below ``host``. Return the command that enters its network."""
-    enter = network.attach(node)
+    namespace = network.add_host(f"lb{node}").path
+    network.attach(node, namespace)
+    enter = ("nsenter", f"--net={namespace}")
     run(*enter, "sysctl", "net.ipv4.ip_forward=1", "net.ipv4.tcp_tw_reuse=1")
     (bpffs := host / "sys/fs/bpf").mkdir(parents=True)
     run("mount", "-t", "bpf", "bpf", bpffs)
     network.callback(run, "umount", bpffs)
     for volume in re.findall(r"--volume /([^:]+)", OPTIONS):
         (host / volume).mkdir(parents=True)
-    (host / "etc/keepalived/keepalived.conf").write_text(configuration(node, plane))
+    global_defs = SYNCED_EBPF if plane == "ebpf" else "data_plane proxy"
+    (host / "etc/keepalived/keepalived.conf").write_text(configuration(node, global_defs))
     options = OPTIONS.replace("--volume ", f"--volume {host}").replace("--name relevo", f"--name node{node}").split()
     if plane == "ebpf":
         (host / "seccomp.json").write_text(run("sh", "-c", ALLOW_BPF))
@@ -57,14 +61,14 @@ def start(podman: Podman, network: NatNetwork, node: int, plane: str, host: Path
 
 
 @pytest.mark.parametrize("plane", ["ebpf", "proxy"])
-def test_two_containers_fail_over_and_stop_cleanly(plane: str, podman: Podman, network: NatNetwork, tmp_path: Path) -> None:
-    first_host, _ = (start(podman, network, node, plane, tmp_path / str(node)) for node in NODES)
+def test_two_containers_fail_over_and_stop_cleanly(plane: str, podman: Podman, network: GuideNetwork, tmp_path: Path) -> None:
+    first_host, _ = (start(podman, network, node, plane, tmp_path / str(node)) for node in (1, 2))
 
     def relevo(name: str, arguments: str) -> str:
         return run(*podman, "exec", name, "relevo", *arguments.split(), check=False)
 
     stop = partial(run, *podman, "stop", "node1")
-    network.assert_failover(partial(relevo, "node1"), partial(relevo, "node2"), stop, synced=plane == "ebpf")
+    assert_failover(network, partial(relevo, "node1"), partial(relevo, "node2"), stop, synced=plane == "ebpf")
     stopped, running = json.loads(run(*podman, "inspect", "node1", "node2"))
     assert stopped["State"]["ExitCode"] == 0
     assert VIP not in run(*first_host, "ip", "address")

@@ -1,4 +1,4 @@
-"""The parameters, the token and the file of ``relevo init``. ``tests/platforms/test_init_and_join.py`` runs the commands."""
+"""The parameters, the token and the file of ``relevo init``. ``tests/system/test_init_and_join.py`` runs the commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The login on a peer, with substitutes for ``ssh`` and ``sudo``. ``tests/platforms`` uses the real programs."""
+"""The login on a peer, with substitutes for ``ssh`` and ``sudo``. ``tests/system`` uses the real programs."""
 
 import getpass
 import os

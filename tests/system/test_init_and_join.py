@@ -9,34 +9,30 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import logging
 import os
 import re
-import select
-import shutil
 import socket
 import subprocess
-import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from tests.conftest import program
-from tests.platforms.client import Connection
-from tests.platforms.network import DR_SERVERS, VIP, VIP6, GuideNetwork
 from tests.support.kernel import PYTEST, run_with_ipvs
 from tests.support.waiting import wait_until
-from tests.system.booted import DIRECTOR, ENVIRONMENT, BootedSystem, make_root
+from tests.system.booted import debian_image, prepare_image
+from tests.system.client import Connection, request
+from tests.system.network import DR_SERVERS, VIP, VIP6
+from tests.system.site import ADD_OPERATOR, FILE, BootedNode, BootedSite
+from tests.system.terminal import LIMIT_S, Terminal
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.usefixtures("ebpf")]
 
-LOG = logging.getLogger(__name__)
-LIMIT_S = 120
 INTERFACES = ("eth0", "ens18", "enp1s0")
 INIT = f"sudo relevo init {VIP} --peer 192.0.2.2 --check http://127.0.0.1/health"
 JOIN = "sudo relevo join"
-FILE = "/etc/keepalived/keepalived.conf"
+TOKEN = r"relevo1\.\S+\n"
 PASSWORD = "Zq7 k9#Xw{4Tv"
 IMAGE_VARIABLE = "RELEVO_INIT_IMAGE"
 """Passes the image to the tests that run in another kernel."""
@@ -52,9 +48,8 @@ frontend web
   monitor-uri /health
   http-request return status 200 content-type text/plain lf-string %[hostname]
 """
-IMAGE = """
-set -e
-useradd --create-home --shell /bin/bash --groups sudo anna
+IMAGE = f"""
+{ADD_OPERATOR}
 printf 'anna ALL=(ALL) NOPASSWD: ALL\\nDefaults umask=0077\\n' >/etc/sudoers.d/anna
 dpkg -i /root/relevo.deb
 systemctl disable firewalld keepalived redis-server
@@ -91,73 +86,17 @@ def family(request):
     return FAMILIES[request.param]
 
 
-class Terminal:
-    """A command that the operator has typed."""
-
-    def __init__(self, node: Node, command: str) -> None:
-        login = (
-            "env",
-            "--default-signal=INT",
-            "runuser",
-            "-u",
-            "anna",
-            "--",
-            "script",
-            "--quiet",
-            "--return",
-            "--command",
-            command,
-            "/dev/null",
-        )
-        argv = ["nsenter", "--target", node.system.init_pid(), "--all", *ENVIRONMENT, *login]
-        self._process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-        self._prompt = f"{node.name}$ {command}"
-        self.output = ""
-
-    def _read(self) -> bool:
-        assert select.select([self._process.stdout], [], [], LIMIT_S)[0], f"the command waits:\n{self.output}"
-        chunk = os.read(self._process.stdout.fileno(), 65536)
-        self.output += chunk.decode().replace("\r", "")
-        return bool(chunk)
-
-    def expect(self, pattern: str) -> str:
-        while not (match := re.search(pattern, self.output)):
-            assert self._read(), f"the command has ended without {pattern}:\n{self.output}"
-        return match[0]
-
-    def token(self) -> str:
-        return self.expect(r"relevo1\.\S+\n")
-
-    def type(self, text: str) -> Terminal:
-        os.write(self._process.stdin.fileno(), text.encode())
-        return self
-
-    def finish(self, status: int = 0) -> str:
-        with self._process:
-            while self._read():
-                pass
-            self._process.wait(LIMIT_S)
-        LOG.info("%s\n%sexit status %d", self._prompt, self.output, self._process.returncode)
-        assert self._process.returncode == status, self.output
-        return self.output
-
-
-class Node:
-    def __init__(self, network: GuideNetwork, root: Path, number: int) -> None:
-        self.name, self._network, self._root, self._number = f"lb{number}", network, root, number
-        self.boot()
-
-    def boot(self) -> None:
-        self.system = BootedSystem(self._root)
-        self._network.add_port(self.system.init_pid(), "outside")
-        interface = INTERFACES[self._number - 1]
-        self.run(f"ip link set eth0 name {interface} up && ip address add 192.0.2.{self._number}/24 dev {interface} {LEASE}")
+class Node(BootedNode):
+    def connect(self) -> None:
+        self.network.add_port(self.init_pid(), "outside")
+        self.interface = interface = INTERFACES[self.number - 1]
+        self.run(f"ip link set eth0 name {interface} up && ip address add {self.address}/24 dev {interface} {LEASE}")
         self.run(f"sysctl net.ipv6.conf.{interface}.use_tempaddr=2")
-        if self._number == 2:
+        if self.number == 2:
             self.run(f"ip address add 2001:db8:1::2/128 dev {interface} {LEASE} noprefixroute")
             self.run(f"ip route add 2001:db8:1::/64 dev {interface} proto ra")
         else:
-            self.run(f"ip address add 2001:db8:1::{self._number}/64 dev {interface} {LEASE} mngtmpaddr")
+            self.run(f"ip address add 2001:db8:1::{self.number}/64 dev {interface} {LEASE} mngtmpaddr")
 
     def start_firewalld(self, family: Family) -> None:
         """The subnet has a zone of its own, so the peers' unicast and IPv6 multicast packets reach different zones."""
@@ -167,19 +106,6 @@ class Node:
         self.run(f"firewall-offline-cmd --zone=internal --add-source={family.subnet} && systemctl enable --now firewalld")
         self.run("firewall-cmd --list-all")  # it waits for the rules
 
-    def has(self, vip: str) -> bool:
-        return f" {vip}/" in self.run("ip address")
-
-    def crash(self) -> None:
-        self.run(f"ip link set {INTERFACES[self._number - 1]} down")
-        self.system.close()
-
-    def run(self, command: str, *, check: bool = True) -> str:
-        return self.system.run(command, check=check)
-
-    def type(self, command: str) -> Terminal:
-        return Terminal(self, command)
-
     def join(self, token: str) -> Terminal:
         terminal = self.type(JOIN)
         terminal.expect("Token of relevo init")
@@ -187,12 +113,6 @@ class Node:
 
     def state(self) -> str:
         return self.run(STATE, check=False)
-
-    def await_health(self) -> None:
-        def status() -> str:
-            return self.run("relevo status; echo exit $?")
-
-        wait_until(lambda: "exit 0" in status(), LIMIT_S, status, interval_s=0.5)
 
     def run_advice(self, output: str) -> None:
         commands = re.findall(r"^ +((?:printf .* )?sudo .*)$", output, re.MULTILINE)
@@ -205,47 +125,21 @@ def image(request):
     if IMAGE_VARIABLE in os.environ:
         yield Path(os.environ[IMAGE_VARIABLE])
         return
-    package = request.getfixturevalue("package")
-    with tempfile.TemporaryDirectory(prefix="booted-", dir="/var/tmp") as directory:
-        make_root(
-            root := Path(directory) / "image",
-            f"{DIRECTOR},sudo,haproxy,libpam-systemd,netbase,firewalld,nftables,iptables,ufw,keepalived,redis-server",
-        )
-        shutil.copy(package, root / "root/relevo.deb")
-        (root / "etc/hosts").write_text("127.0.0.1 localhost\n192.0.2.1 lb1\n192.0.2.2 lb2\n192.0.2.3 lb3\n")
-        (root / "etc/resolv.conf").write_text("")
+    programs = "sudo,haproxy,libpam-systemd,netbase,firewalld,nftables,iptables,ufw,keepalived,redis-server"
+    with debian_image(programs, relevo=request.getfixturevalue("package")) as root:
         (root / "etc/haproxy/haproxy.cfg").write_text(HAPROXY)
-        with contextlib.closing(BootedSystem(root)) as system:
-            system.run(IMAGE)
+        prepare_image(root, IMAGE)
         yield root
 
 
-class Site(GuideNetwork):
+class InitSite(BootedSite):
+    node_type = Node
+
     def __init__(self, image: Path) -> None:
-        super().__init__()
-        self._image = image
+        super().__init__(image)
         for address in DR_SERVERS:
             own = f"address add 2001:db8:1::{address.rpartition('.')[2]}/64 dev eth0"
             self.hosts[address].ip(own, f"address add {VIP6}/128 dev lo preferred_lft 0")
-
-    def _mount(self, directory: Path, *options: str) -> Path:
-        directory.mkdir(exist_ok=True)
-        subprocess.run(["mount", *options, directory], check=True)
-        self.callback(subprocess.run, ["umount", "--lazy", directory], check=True)
-        return directory
-
-    def boot(self, count: int) -> list[Node]:
-        directory = self._mount(Path(self.enter_context(tempfile.TemporaryDirectory())), "-t", "tmpfs", "tmpfs")
-        nodes = []
-        for number in range(1, count + 1):
-            for name in ("upper", "work"):
-                (directory / f"{name}{number}").mkdir()
-            layers = f"lowerdir={self._image},upperdir={directory}/upper{number},workdir={directory}/work{number}"
-            root = self._mount(directory / str(number), "-t", "overlay", "-o", layers, "overlay")
-            (root / "etc/hostname").write_text(f"lb{number}\n")
-            nodes.append(node := Node(self, root, number))
-            self.callback(lambda node=node: node.system.close())
-        return nodes
 
     def reply(self, vip: str, port: int, request: str) -> str:
         with self.inside("client"), contextlib.suppress(OSError), socket.create_connection((vip, port), 1) as sock:
@@ -269,14 +163,14 @@ class Site(GuideNetwork):
 
 @pytest.fixture
 def site(image):
-    with Site(image) as built:
+    with InitSite(image) as built:
         yield built
 
 
 def test_two_commands_give_a_vip_that_survives_a_crash_and_a_reboot(site):
     first, second = site.boot(2)
     init = first.type(INIT)
-    token = init.token()
+    token = init.expect(TOKEN)
     joined = second.join(token).finish()
     assert token.strip() not in joined
     for output, peer in ((init.finish(), "lb2 (192.0.2.2)"), (joined, "lb1 (192.0.2.1)")):
@@ -293,15 +187,15 @@ def test_two_commands_give_a_vip_that_survives_a_crash_and_a_reboot(site):
         failing.crash()
         site.await_one_of(surviving)
         failing.boot()
-        failing.await_health()
-        surviving.await_health()
+        failing.wait_for_health()
+        surviving.wait_for_health()
         assert site.served_by() == surviving.name
 
-    started = first.run("systemctl show --property=MainPID relevo")
+    started = first.main_pid()
     assert token in first.type(INIT).finish()
     assert "relevo1." in second.type(INIT.replace("192.0.2.2", "192.0.2.1")).finish()
     assert "The peer lb1 (192.0.2.1) is heard." in second.join(token).finish()
-    assert first.run("systemctl show --property=MainPID relevo") == started
+    assert first.main_pid() == started
 
 
 def test_three_nodes_behind_different_firewalls_get_the_commands_that_open_them(site):
@@ -317,15 +211,15 @@ def test_three_nodes_behind_different_firewalls_get_the_commands_that_open_them(
     first.run_advice(refusal)
     init, outputs = first.type(command), {}
     for node in (second, third):
-        node.run_advice(node.join(init.token()).finish(1))
-        outputs[node] = node.join(init.token()).finish()
+        node.run_advice(node.join(init.expect(TOKEN)).finish(1))
+        outputs[node] = node.join(init.expect(TOKEN)).finish()
         assert ("192.0.2.3 is not heard yet" in outputs[node]) is (node is second)
     outputs[first] = init.finish()
     assert outputs[first].count("ok      The check passes on") == 3
     for node in nodes:
         node.run_advice(outputs[node])
     for node in nodes:
-        node.await_health()
+        node.wait_for_health()
     (master,) = (node for node in nodes if node.name == site.served_by())
     master.crash()
     site.await_one_of(*(node for node in nodes if node is not master))
@@ -353,12 +247,12 @@ def test_real_servers_get_the_settings_for_direct_routing(site):
     run_advice(output)
 
     init = first.type(command)
-    second.join(init.token()).finish()
+    second.join(init.expect(TOKEN)).finish()
     assert init.finish().count("accepts connections for the VIP") == 2
 
     def is_served():
-        with contextlib.suppress(OSError), (connection := Connection(site, VIP, 80)).socket:
-            connection.echo()
+        with contextlib.suppress(OSError):
+            request(site)
             return True
         return False
 
@@ -366,7 +260,7 @@ def test_real_servers_get_the_settings_for_direct_routing(site):
     first.crash()
     wait_until(is_served, LIMIT_S, lambda: second.run("relevo status", check=False))
     first.boot()
-    first.await_health()
+    first.wait_for_health()
 
 
 def set_up_behind_firewalld(nodes: list[Node], family: Family, options: str, password: str = "") -> list[str]:
@@ -376,31 +270,28 @@ def set_up_behind_firewalld(nodes: list[Node], family: Family, options: str, pas
         node.start_firewalld(family)
 
     def enter_password(terminal: Terminal) -> Terminal:
-        if password:
-            terminal.expect("Password of the check")
-            terminal.type(f"{password}\n")
-        return terminal
+        return terminal.answer("Password of the check", password) if password else terminal
 
     first.run_advice(first.type(family.init(options)).finish(1))
     init = enter_password(first.type(family.init(options)))
-    second.run_advice(second.join(init.token()).finish(1))
-    joined = enter_password(second.join(init.token())).finish()
+    second.run_advice(second.join(init.expect(TOKEN)).finish(1))
+    joined = enter_password(second.join(init.expect(TOKEN))).finish()
     outputs = [init.finish(), joined]
-    assert PASSWORD.encode() not in base64.urlsafe_b64decode(init.token().strip().partition(".")[2] + "==")
+    assert PASSWORD.encode() not in base64.urlsafe_b64decode(init.expect(TOKEN).strip().partition(".")[2] + "==")
     for node, output in zip(nodes, outputs, strict=True):
         assert f"ok      The VIP {family.vip} is on" in output
         assert PASSWORD not in output
         if "--server" not in options:
             node.run_advice(output)
     for node in nodes:
-        node.await_health()
+        node.wait_for_health()
         assert "warning:" not in node.run("relevo check")
     return outputs
 
 
 def master_and_backup(nodes: list[Node], family: Family) -> list[Node]:
-    assert sum(node.has(family.vip) for node in nodes) == 1
-    return sorted(nodes, key=lambda node: not node.has(family.vip))
+    assert sum(node.has_vip(family.vip) for node in nodes) == 1
+    return sorted(nodes, key=lambda node: not node.has_vip(family.vip))
 
 
 def test_service_behind_firewalld_fails_over_and_ignores_a_host_without_the_key(site, family, tmp_path):
@@ -410,7 +301,7 @@ def test_service_behind_firewalld_fails_over_and_ignores_a_host_without_the_key(
     backup.crash()
     site.await_one_of(master, vip=family.vip)
     backup.boot()
-    backup.await_health()
+    backup.wait_for_health()
 
     for node in nodes:
         node.run("systemctl stop firewalld")
@@ -444,11 +335,11 @@ def test_vip_behind_firewalld_follows_the_primary(site, family):
     outputs = set_up_behind_firewalld(nodes, family, f"--check 'redis://{family.loopback}' --role primary", PASSWORD)
     assert "ok      The check finds another role on this node." in outputs[0]
     site.await_writes(family.vip, second)
-    assert second.has(family.vip)
+    assert second.has_vip(family.vip)
     redis(second, f"REPLICAOF {family.prefix}1 6379")
     redis(first, "REPLICAOF NO ONE")
     site.await_writes(family.vip, first)
-    assert first.has(family.vip)
+    assert first.has_vip(family.vip)
 
 
 def test_clients_behind_firewalld_reach_the_primary_among_the_real_servers(site, family, tmp_path):
@@ -484,13 +375,13 @@ def test_connections_behind_firewalld_survive_a_planned_failover_and_a_crash(sit
     def await_table(node: Node) -> None:
         def is_complete() -> bool:
             table = node.run("relevo connections --state ESTABLISHED")
-            return all(f":{each.socket.getsockname()[1]} " in table for each in connections)
+            return all(each.is_listed_in(table) for each in connections)
 
         wait_until(is_complete, LIMIT_S, lambda: node.run("relevo sync status", check=False), interval_s=0.5)
 
     use_connections()
     first.run("relevo failover VI_1 && relevo failover --back VI_1")
-    assert second.has(family.vip)
+    assert second.has_vip(family.vip)
     use_connections()
 
     connections += (Connection(site, family.vip, 80) for _ in range(100))
@@ -500,9 +391,9 @@ def test_connections_behind_firewalld_survive_a_planned_failover_and_a_crash(sit
     use_connections()
 
     second.boot()
-    second.await_health()
+    second.wait_for_health()
     first.run("relevo failover VI_1")
-    assert second.has(family.vip)
+    assert second.has_vip(family.vip)
     use_connections()
     for connection in connections:
         connection.socket.shutdown(socket.SHUT_WR)
@@ -540,7 +431,7 @@ def test_mistakes_and_interruptions_leave_the_hosts_as_they_were(site):
         init = first.type(INIT)
         init.expect(step)
         refuses(first, init.type("\x03"), "Interrupted.", 130)
-    outdated = init.token()
+    outdated = init.expect(TOKEN)
     refuses(second, second.join(outdated), "no message from 192.0.2.1 has arrived")
 
     instance = "vrrp_instance OTHER {\n interface enp1s0\n virtual_router_id 80\n virtual_ipaddress {\n 192.0.2.81\n }\n}"
@@ -548,7 +439,7 @@ def test_mistakes_and_interruptions_leave_the_hosts_as_they_were(site):
     wait_until(lambda: "192.0.2.81" in third.run("ip address"), LIMIT_S, "keepalived is master", interval_s=0.5)
     assert "keepalived is running" in third.type(INIT).finish(1)
     init = first.type(INIT)
-    token = init.token()
+    token = init.expect(TOKEN)
     assert "to do   The peer 192.0.2.2 is not heard yet." in init.type("\n").finish()
     assert "virtual_router_id 81\n" in first.run(f"cat {FILE}")
     third.run(f"systemctl stop keepalived && rm {FILE}")

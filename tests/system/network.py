@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import subprocess
 import threading
 from collections.abc import Coroutine
 from email.message import Message
@@ -62,6 +63,13 @@ class GuideNetwork(Network):
         for server, address6 in zip(NAT_SERVERS, NAT_SERVERS6, strict=True):
             routes = (f"route add default via {GATEWAY}", f"route add ::/0 via {GATEWAY6}")
             self._add_server(server, "inside", f"address add {address6}/64 dev eth0 nodad", *routes)
+
+    def attach(self, number: int, namespace: str) -> None:
+        """Connect the network namespace with this path as a node: eth0 to ``outside``, and eth1 to ``inside``."""
+        for interface, bridge, prefix in (("eth0", "outside", "192.0.2"), ("eth1", "inside", "198.51.100")):
+            self.add_port(namespace, bridge, interface)
+            commands = f"address add {prefix}.{number}/24 dev {interface}\nlink set {interface} up\nlink set lo up\n"
+            subprocess.run(["nsenter", f"--net={namespace}", "ip", "-batch", "-"], input=commands, text=True, check=True)
 
     def start_mail_server(self) -> list[Message]:
         """Return the list to which the server appends each email."""

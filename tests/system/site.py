@@ -1,0 +1,110 @@
+"""The rig for booted systems: nodes with systemd in the network of the getting started guide.
+
+::
+
+    with debian_image("sudo", relevo=package) as image, BootedSite(image) as site:
+        first, second = site.boot(2)
+        first.run("dpkg --install /root/relevo.deb")
+"""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from tests.support.waiting import wait_until
+from tests.system.booted import BootedSystem
+from tests.system.network import VIP, GuideNetwork
+from tests.system.terminal import LIMIT_S, Terminal
+
+FILE: Final = "/etc/keepalived/keepalived.conf"
+OPERATOR: Final = "anna"
+ADD_OPERATOR: Final = f"useradd --create-home --shell /bin/bash --groups sudo {OPERATOR}"
+
+
+class BootedNode(BootedSystem):
+    """A node of the site. Its files remain when it crashes and boots again."""
+
+    def __init__(self, network: GuideNetwork, root: Path, number: int, name: str) -> None:
+        self.network = network
+        self.number = number
+        self.name = name
+        self.address = f"192.0.2.{number}"
+        self.interface = "eth0"
+        (root / "etc/hostname").write_text(f"{name}\n")
+        super().__init__(root)
+
+    def boot(self) -> None:
+        super().boot()
+        self.connect()
+
+    def connect(self) -> None:
+        self.network.attach(self.number, f"/proc/{self.init_pid()}/ns/net")
+
+    def crash(self) -> None:
+        self.run(f"ip link set {self.interface} down")
+        self.close()
+
+    def configure(self, text: str) -> None:
+        self.run("mkdir -p /etc/keepalived")
+        self.file(FILE).write_text(text)
+
+    def relevo(self, arguments: str) -> str:
+        """Run a command of Relevo, and return its output whatever its exit status."""
+        return self.run(f"relevo {arguments}", check=False)
+
+    def type(self, command: str, *login: str) -> Terminal:
+        """Start a command of the operator: on a local terminal, or as the last argument of ``login``."""
+        login = login or ("script", "/dev/null", "--quiet", "--return", "--command")
+        argv = self.inside("env", "--default-signal=INT", "runuser", "-u", OPERATOR, "--", *login, command)
+        return Terminal(argv, f"{self.name}$ {command}")
+
+    def has_vip(self, vip: str = VIP) -> bool:
+        return f" {vip}/" in self.run("ip address")
+
+    def main_pid(self, unit: str = "relevo") -> int:
+        return int(self.run(f"systemctl show --value --property MainPID {unit}"))
+
+    def wait_for_health(self) -> None:
+        def status() -> str:
+            return self.run("relevo status; echo exit $?")
+
+        wait_until(lambda: "exit 0" in status(), LIMIT_S, status, interval_s=0.5)
+
+
+class BootedSite(GuideNetwork):
+    """Each node has an overlay of the image in memory. Package managers synchronise each file, which takes minutes on a disk."""
+
+    node_type = BootedNode
+
+    def __init__(self, image: Path) -> None:
+        super().__init__()
+        self._image = image
+        self.nodes: list[BootedNode] = []
+
+    def _mount(self, directory: Path, *options: str) -> Path:
+        directory.mkdir(exist_ok=True)
+        subprocess.run(["mount", *options, directory], check=True)
+        self.callback(subprocess.run, ["umount", "--lazy", directory], check=True)
+        return directory
+
+    def boot(self, count: int, prefix: str = "lb") -> list[BootedNode]:
+        """Boot the nodes, whose host names are the prefix and their number."""
+        directory = self._mount(Path(self.enter_context(tempfile.TemporaryDirectory())), "-t", "tmpfs", "tmpfs")
+        for number in range(1, count + 1):
+            for name in ("upper", "work"):
+                (directory / f"{name}{number}").mkdir()
+            layers = f"lowerdir={self._image},upperdir={directory}/upper{number},workdir={directory}/work{number}"
+            root = self._mount(directory / str(number), "-t", "overlay", "-o", layers, "overlay")
+            hosts = "".join(f"192.0.2.{each} {prefix}{each}\n" for each in range(1, count + 1))
+            (root / "etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
+            node = self.node_type(self, root, number, f"{prefix}{number}")
+            self.callback(node.close)
+            self.nodes.append(node)
+        return self.nodes
+
+    def run(self, command: str) -> list[str]:
+        """Run a shell command on each node."""
+        return [node.run(command).strip() for node in self.nodes]
