@@ -45,7 +45,7 @@ def project(tmp_path, monkeypatch):
 
 def test_every_test_file_is_in_the_stages_of_exactly_one_group(monkeypatch):
     monkeypatch.chdir(ROOT)
-    first_parts = [stage.runs[0] for stage in list_stages([replace(group, parts=1, variants=()) for group in GROUPS])]
+    first_parts = [stage.runs[0] for stage in list_stages([replace(group, parts=1) for group in GROUPS])]
     files = [Path(argument) for run in first_parts for argument in run if argument.endswith(".py")]
     assert sorted(files) == sorted(Path("tests").rglob("test_*.py"))
     assert [path for group in GROUPS for path in group.paths if not Path(path).exists()] == []
@@ -89,6 +89,17 @@ def test_incomplete_stage_is_not_recorded_as_passed(project, text, limit_s, outc
     run_stage(stage, Result(fingerprint, 1), limit_s)
     result = record.load("one", fingerprint)
     assert (result.outcome, result.reason) == (outcome, reason)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root runs tests side by side")
+def test_tests_beside_the_others_run_at_the_same_time_and_timed_tests_afterwards(project):
+    meets = "def test_{0}():\n    os.mkdir('build/{0}')\n    while not os.path.exists('build/{1}'): time.sleep(0.01)\n"
+    text = "import os, time\n" + meets.format("first", "second") + meets.format("second", "first")
+    (group,) = project(one=ALONE.replace("pass", "os.rmdir('build/first'); os.rmdir('build/second')") + text)
+    (stage,) = list_stages([replace(group, beside="second")])
+    result = Result(WorkingTree().fingerprint(stage), 1)
+    run_stage(stage, result, 60)
+    assert (result.outcome, result.reason) == (Outcome.PASSED, "3 tests")
 
 
 def test_result_depends_on_the_product_and_on_the_files_that_the_stage_uses(project):
@@ -155,7 +166,7 @@ def test_interrupted_stage_is_recorded_as_failed_and_ends_the_proof(project, cap
         assert record.load("one", fingerprint).outcome is Outcome.FAILED, "SIGKILL must leave a failure too"
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("tests.proof.run_stage.run_pytest", interrupt)
+    monkeypatch.setattr("tests.proof.run_stage.running_pytest", interrupt)
     assert main(groups, []) == 1
     assert re.search(r"one .* failed: interrupted\ntwo .* not run\n", capsys.readouterr().out)
 

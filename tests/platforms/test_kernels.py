@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.platforms import PLATFORMS
 from tests.platforms.guest import PORTS
 from tests.platforms.pair import MACHINES, RUN_DIRS, START_LB2, TIMEOUT_S, GuestPair, booted_pair, configuration, transfer
 from tests.releases.builds import ROOT
@@ -23,6 +22,8 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.full, pytest.mark.slow]
 
 LOG = logging.getLogger(__name__)
+PLATFORMS = ("6.1-amd64", "6.12-amd64", "6.1-arm64")
+"""The kernel and the architecture of each guest."""
 
 
 @pytest.fixture(scope="module")

@@ -65,7 +65,7 @@ class WorkingTree:
                 self._package_data[packages[0]].append(name)
 
     def fingerprint(self, stage: Stage) -> str:
-        digest = hashlib.sha256(repr(stage.runs).encode())
+        digest = hashlib.sha256(repr(stage.steps).encode())
         for name in sorted(self.inputs(stage)):
             digest.update(repr((name, name in self._executable, len(self._contents[name]))).encode())
             digest.update(self._contents[name])

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
@@ -19,7 +19,7 @@ from pytest import ExitCode
 from tests.proof import record
 from tests.proof.inputs import WorkingTree
 from tests.proof.record import KnownDifferences, Outcome, Result
-from tests.proof.stages import Stage
+from tests.proof.stages import Run, Stage
 
 LIMIT_S: Final = 30 * 60
 CLEANUP_S: Final = 30
@@ -32,13 +32,8 @@ def run_stage(stage: Stage, result: Result, limit_s: float = LIMIT_S) -> None:
     begun = time.monotonic()
     statuses = []
     try:
-        for number, arguments in enumerate(stage.runs, 1):
-            report = record.DIRECTORY / f"{stage.name}.{number}.xml"
-            report.unlink(missing_ok=True)
-            try:
-                statuses.append(run_pytest([f"--junitxml={report}", *arguments], result.seed, begun + limit_s))
-            finally:
-                add_report(result, report)
+        for number, step in enumerate(stage.steps, 1):
+            statuses += run_step(f"{stage.name}.{number}", step, result, begun + limit_s)
         result.outcome, result.reason = evaluate(stage, result, statuses)
     except subprocess.TimeoutExpired:
         result.reason = f"not finished after {limit_s / 60:.0f} minutes"
@@ -47,14 +42,27 @@ def run_stage(stage: Stage, result: Result, limit_s: float = LIMIT_S) -> None:
         record.store(stage.name, result)
 
 
-def run_pytest(arguments: Sequence[str], seed: int, deadline: float) -> int:
+def run_step(name: str, runs: Sequence[Run], result: Result, deadline: float) -> list[int]:
+    """Start all runs at once, add their reports to ``result``, and return their exit statuses."""
+    with contextlib.ExitStack() as stack:
+        processes = []
+        for number, arguments in enumerate(runs, 1):
+            report = record.DIRECTORY / f"{name}.{number}.xml"
+            report.unlink(missing_ok=True)
+            stack.callback(add_report, result, report)
+            processes.append(stack.enter_context(running_pytest([f"--junitxml={report}", *arguments], result.seed)))
+        return [process.wait(deadline - time.monotonic()) for process in processes]
+
+
+@contextlib.contextmanager
+def running_pytest(arguments: Sequence[str], seed: int) -> Iterator[subprocess.Popen[bytes]]:
     environment = {**os.environ, "RELEVO_FULL": "1", "RELEVO_FRESH": str(seed), "PATH": f"{os.environ['PATH']}:/usr/sbin:/sbin"}
     environment.pop("PYTEST_ADDOPTS", None)  # it could deselect tests
     command = [sys.executable, "-m", "pytest", "-q", "--durations=8", "-o", "junit_family=xunit1", *arguments]
     command = ["env", "--default-signal=INT", *command]  # a background job of a shell ignores SIGINT
     process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
     try:
-        return process.wait(deadline - time.monotonic())
+        yield process
     finally:
         with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
             os.killpg(process.pid, signal.SIGINT)
