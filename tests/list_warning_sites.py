@@ -91,11 +91,7 @@ def all_sites() -> list[WarningSite]:
     """Return the warning sites of the whole source."""
     modules = {str(path.relative_to(SOURCE)): path for path in sorted(SOURCE.rglob("*.py"))}
     # ``build.py`` runs only when the package is built.
-    running = {
-        name: path
-        for name, path in modules.items()
-        if name not in REPORTING_MODULES and not name.endswith(("build.py", "build_objects.py"))
-    }
+    running = {name: path for name, path in modules.items() if name not in REPORTING_MODULES and not name.endswith("build.py")}
     return [site for name, path in running.items() for site in warning_sites(name, path.read_text(encoding="utf-8"))]
 
 

@@ -81,7 +81,7 @@ def build_commands(path):
     if path.suffix == ".py":
         return {}
     targets = {name: ebpf.object_file(name) for name in ebpf.ALL_OBJECTS if includes(ebpf.source_file(name), path)}
-    return {target: [[*command, "-w"] for command in ebpf._commands(name, target)] for name, target in targets.items()}
+    return {target: [[*ebpf.compile_command(name, target), "-w"]] for name, target in targets.items()}
 
 
 @contextlib.contextmanager

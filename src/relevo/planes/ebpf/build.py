@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import importlib.util
 import shutil
+import subprocess
 import sys
-from functools import partial
+import tempfile
 from pathlib import Path
 from typing import Final
 
-from relevo.planes.ebpf.build_objects import Target, build
 from relevo.planes.ebpf.object_paths import ALL_OBJECTS, SOURCES, object_file, source_file
 from relevo.planes.ebpf.stack_depth import Chain, call_chains, stack_bytes
 
+TIMEOUT_S: Final = 300
 MAX_STACK_BYTES: Final = 448
 """The limit of ``make bpf`` for a call chain. It leaves a reserve for the compiler version of an installation."""
 KERNEL_STACK_BYTES: Final = 512
@@ -60,14 +61,14 @@ def compiler() -> list[str]:
     return [clang, "-target", "bpfel", *multiarch]
 
 
-def _commands(program: str, target: Path) -> list[list[str]]:
+def compile_command(program: str, target: Path) -> list[str]:
     command = compiler()
     if not command:
         raise FileNotFoundError("no BPF compiler found: run 'pip install ziglang', or install clang")
     # Keep local paths out of the debug information, so that the build is reproducible.
     names = {Path.cwd(): ".", _zig(): "zig", SOURCES: "bpf"}
     renamed = [f"-ffile-prefix-map={path}={name}" for path, name in names.items() if path]
-    return [[*command, *FLAGS, *renamed, "-c", str(source_file(program)), "-o", str(target)]]
+    return [*command, *FLAGS, *renamed, "-c", str(source_file(program)), "-o", str(target)]
 
 
 def check_stack(path: Path, *, needs_reserve: bool = True) -> str:
@@ -89,10 +90,38 @@ def _describe(chain: Chain) -> str:
     return ", ".join(f"{frame.function} ({frame.size} bytes)" for frame in chain)
 
 
+def _is_stale(path: Path) -> bool:
+    return not path.exists() or any(source.stat().st_mtime > path.stat().st_mtime for source in SOURCES.iterdir())
+
+
+def _build(program: str, path: Path, *, needs_reserve: bool) -> str:
+    """Build an object; return an error message, or an empty string on success."""
+    path.parent.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=path.parent) as directory:  # same file system, as ``replace`` requires
+        fresh = Path(directory, path.name)
+        try:
+            done = subprocess.run(compile_command(program, fresh), capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+        except (OSError, subprocess.TimeoutExpired) as error:
+            return str(error)
+        if done.returncode:
+            return done.stderr.strip()
+        if message := check_stack(fresh, needs_reserve=needs_reserve):
+            return message
+        fresh.replace(path)  # atomic, so a partial object is never loaded
+    return ""
+
+
 def main() -> int:
-    sources = tuple(SOURCES.iterdir())
-    check = partial(check_stack, needs_reserve="--stack-reserve" in sys.argv[1:])
-    return build(Target(object_file(program), sources, partial(_commands, program), check) for program in ALL_OBJECTS)
+    """Build the stale objects; return 0, or print the error and return 1."""
+    for program in ALL_OBJECTS:
+        path = object_file(program)
+        if not _is_stale(path):
+            continue
+        print(f"build: compiling {path.name}", file=sys.stderr)  # noqa: T201
+        if message := _build(program, path, needs_reserve="--stack-reserve" in sys.argv[1:]):
+            print(f"build: {path.name}: {message}", file=sys.stderr)  # noqa: T201
+            return 1
+    return 0
 
 
 if __name__ == "__main__":
