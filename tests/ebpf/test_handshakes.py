@@ -11,9 +11,8 @@ from scapy.packet import Packet
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, DeleteServer, Handshakes, ServerState
-from relevo.planes.ebpf.handshakes import NOTIFICATION_SIZE
 from relevo.planes.ebpf.layout import ConnectionFlag, HandshakesValue, TcpState
-from relevo.planes.ebpf.ring_buffer import RingBuffer
+from relevo.planes.ebpf.ring_buffer import NotificationRing
 from relevo.planes.ebpf.shared_arrays import MmapArray
 from tests.ebpf.packets import (
     CLIENT,
@@ -48,7 +47,7 @@ def _no_history(director: Director) -> None:
 
 
 def notifications(director: Director) -> list[int]:
-    with contextlib.closing(RingBuffer(director.instance.maps["failure_ring"], NOTIFICATION_SIZE)) as ring:
+    with contextlib.closing(NotificationRing(director.instance.maps["failure_ring"])) as ring:
         return [int.from_bytes(record, "little") for record in ring.read(ring.capacity)]
 
 

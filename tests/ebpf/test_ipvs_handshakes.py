@@ -317,7 +317,7 @@ def test_failures_leave_the_table_intact_and_give_their_cause(node, monkeypatch)
 
     monkeypatch.setattr(attachments, "list_links", fail)
     assert (node.counters(), node.observer.notes) == ([NOTHING], ("cannot update the observation of handshakes: no buffer",))
-    monkeypatch.setattr(maps.privileges, "can_load_bpf", lambda: False)
+    monkeypatch.setattr("relevo.host.processes.privileges.can_load_bpf", lambda: False)
     observer = HandshakeObserver(node.events.append)
     observer.load()
     observer.update([], frozenset())

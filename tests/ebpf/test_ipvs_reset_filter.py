@@ -56,7 +56,7 @@ def arrives(address: str, source: int, destination: int, flags: int, ttl: int = 
 class Filter:
     def __init__(self):
         self.program = FilterProgram()
-        self.attachments = tc_filters.Attachments(self.program.programs)
+        self.attachments = tc_filters.Attachments(self.program.pair)
 
     def start(self, *protected, resets_s=60, untranslated_s=60, generation=0, may_add_qdisc=True):
         self.program.set_endpoints(protected)

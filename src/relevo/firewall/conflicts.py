@@ -43,13 +43,13 @@ from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServ
 from relevo.model.path_check import PathResult, PathStatus
 from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import TRANSLATING
 from relevo.wire.firewall.evaluate import Action, Outcome, Packet, Rule, Verdict
 from relevo.wire.firewall.nftables_rules import TooLargeError
 
 MAX_REPETITIONS: Final = 2
 _TRACKING_HINT: Final = "set net.ipv4.vs.conntrack by adding lvs_sysctls { conntrack 1 } to global_defs"
 _FULLNAT_HINT: Final = "the cause is net.ipv4.vs.conntrack, which lb_kind FULLNAT sets; change the rule, or use data_plane ebpf"
-_TRANSLATING: Final = (Forwarding.NAT, Forwarding.FULLNAT)
 
 
 class Effect(enum.Enum):
@@ -233,7 +233,7 @@ class ConflictSearch:
         sysctl_decides = not any(self._connections.later_drops(key, [server], is_tracked=not is_tracked))
         if sysctl_decides and not is_tracked:
             hint = _TRACKING_HINT
-        elif not sysctl_decides or server.forwarding in _TRANSLATING:
+        elif not sysctl_decides or server.forwarding in TRANSLATING:
             hint = _how_to_accept(drop.stage, server)
         elif self._tracks_only_for_fullnat:
             effect, hint = Effect.TRACKED, _FULLNAT_HINT
@@ -249,7 +249,7 @@ class ConflictSearch:
             return
         server, drop = found
         message = f"{drop.answer.rule} drops the FIN and RST segments of its clients, so their connections stay open"
-        hint = _TRACKING_HINT if server.forwarding in _TRANSLATING else _how_to_exempt(key)
+        hint = _TRACKING_HINT if server.forwarding in TRANSLATING else _how_to_exempt(key)
         yield Conflict(service, key, Effect.FIN_DROPPED, (), message, hint)
 
     def _masqueraded_direct_routing(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
@@ -274,7 +274,7 @@ class ConflictSearch:
 
     def _unreachable_containers(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
         for server in service.real_servers:
-            if server.forwarding not in _TRANSLATING or server.endpoint.address not in self._local:
+            if server.forwarding not in TRANSLATING or server.endpoint.address not in self._local:
                 continue
             endpoint = Endpoint(server.endpoint.address, server.endpoint.port or key.endpoint.port)
             found = self._dnat(key.protocol, endpoint)
@@ -308,7 +308,7 @@ class ConflictSearch:
 
     def _is_direct_backup(self, service: VirtualServer, key: ServiceKey) -> bool:
         """A backup that is also a DR server uses a DNAT rule to accept the master's packets."""
-        is_direct = any(server.forwarding not in _TRANSLATING for server in service.possible_servers)
+        is_direct = any(server.forwarding not in TRANSLATING for server in service.possible_servers)
         return is_direct and key.endpoint.address not in self._local
 
     def _ignored_dnat_from(self, key: ServiceKey) -> str:

@@ -122,7 +122,8 @@ def _interfaces_with_tc_filters(addresses: Sequence[rtnetlink.Address]) -> tuple
     names = []
     for index, name in sorted(_interface_names(addresses).items()):
         filters = dump_or_empty(ROUTE, partial(traffic_control.list_filters, index=index))
-        if set(map(traffic_control.priority_of, filters)) - {traffic_control.PRIORITY, traffic_control.IPVS_PRIORITY}:
+        priorities = {traffic_control.read_filter(reply).priority for reply in filters}
+        if priorities - {traffic_control.PRIORITY, traffic_control.IPVS_PRIORITY}:
             names.append(name)
     return tuple(names)
 

@@ -31,6 +31,7 @@ from typing import Final, NamedTuple
 from relevo.firewall.ruleset import Chains, Ruleset
 from relevo.model import Endpoint, Forwarding, Protocol
 from relevo.model.plane_name import PlaneName
+from relevo.model.service_table import TRANSLATING
 from relevo.wire.firewall.evaluate import (
     ESTABLISHED,
     INVALID,
@@ -184,7 +185,7 @@ def follow_connection(ruleset: Ruleset, steps: Iterable[Step], request: Step) ->
 
 def _ipvs_steps(connection: Connection) -> Iterator[Step]:
     is_local = connection.server_interface is None
-    sees_replies = is_local or connection.forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
+    sees_replies = is_local or connection.forwarding in TRANSLATING
     if not is_local:
         yield Step(Stage.FORWARDED, connection.forwarded(connection.request()), _FROM_HOST)
     if sees_replies:

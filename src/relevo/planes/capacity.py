@@ -6,7 +6,7 @@ take the space of a failed server, which could then not return.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from relevo.model import Configuration, ServiceKey, VirtualServer
@@ -44,7 +44,7 @@ class FixedCapacity:
         """Do nothing."""
 
 
-def table_entries(observed: Sequence[ServiceState]) -> int:
+def table_entries(observed: Iterable[ServiceState]) -> int:
     """Return the number of connections and persistence templates of all servers."""
     return sum(server.active + server.inactive + server.persistent for state in observed for server in state.servers)
 

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from relevo.firewall.inspect_firewall_and_routing import HostNetworkSurvey
 from relevo.model import Configuration, Forwarding
 from relevo.model.plane_name import PlaneName
+from relevo.model.service_table import TRANSLATING
 from relevo.node.vrrp.inputs import is_loopback_address
 
 
@@ -58,7 +59,7 @@ def _versions_with(configuration: Configuration | None, *methods: Forwarding) ->
 def _ipvs_server_limitations(configuration: Configuration) -> Iterator[str]:
     for service in configuration.virtual_servers:
         for server in service.real_servers:
-            is_translated = server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
+            is_translated = server.forwarding in TRANSLATING
             if (
                 is_translated
                 and is_loopback_address(server.endpoint.address)

@@ -113,7 +113,7 @@ def _remove_ipvs_additions(runtime: Path) -> None:
 
     if keepalived_pid() is not None:
         abandon_timeouts()
-    asyncio.run(registry.make("ipvs", runtime, Configuration()).remove())
+    asyncio.run(registry.make(PlaneName.IPVS, runtime, Configuration()).remove())
 
 
 def remove_pinned(pins: Path, *, keep_connections: bool = False) -> None:

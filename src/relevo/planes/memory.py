@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
-from relevo.model import Endpoint, ServiceKey
+from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.ended_connections import EndedServers
 from relevo.model.service_table import (
     Connection,
@@ -87,7 +87,7 @@ class MemoryPlane(UserSpacePlane):
         if service is None:
             return RejectReason.NO_SERVICE
         address = address_number(client.address)
-        assignment = self.table.open(service, address, client.port, self._clock(), active=key.protocol == "TCP")
+        assignment = self.table.open(service, address, client.port, self._clock(), active=key.protocol is Protocol.TCP)
         if isinstance(assignment, RejectReason):
             return assignment
         handle, self._next = self._next, self._next + 1
@@ -113,5 +113,5 @@ def _to_connection(opened: tuple[Assignment, Endpoint]) -> Connection:
         client=client,
         virtual=assignment.service.entry.key.endpoint,
         server=assignment.server.entry.endpoint,
-        state="ESTABLISHED" if assignment.service.entry.key.protocol == "TCP" else "UDP",
+        state="ESTABLISHED" if assignment.service.entry.key.protocol is Protocol.TCP else "UDP",
     )

@@ -19,7 +19,7 @@ from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import expand_ranges
 from relevo.planes.interface import Capabilities, Plane
 
-KERNEL_PLANES: Final = ("ipvs", "ebpf")
+KERNEL_PLANES: Final = (PlaneName.IPVS, PlaneName.EBPF)
 
 
 class Choice(msgspec.Struct, frozen=True):

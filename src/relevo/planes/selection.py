@@ -57,7 +57,7 @@ def choose(configuration: Configuration, load_errors: LoadErrors = MappingProxyT
     if side_effect is None:
         return preferred
     reasons = [f"not {preferred.name}, because {side_effect.text}"]
-    for name in (*registry.KERNEL_PLANES, "proxy"):
+    for name in (*registry.KERNEL_PLANES, PlaneName.PROXY):
         if name == preferred.name:
             continue
         obstacle = _missing_feature(name, configuration) or _obstacle(preferred.name, name, configuration, load_errors)

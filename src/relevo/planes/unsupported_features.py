@@ -15,7 +15,7 @@ import msgspec
 
 from relevo.model import Configuration, Forwarding, GlobalDefs, RealServer, TunnelChecksum, VirtualServer
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
-from relevo.model.service_table import AddService, EditService, Operation
+from relevo.model.service_table import TRANSLATING, AddService, EditService, Operation
 from relevo.planes.interface import Capabilities
 from relevo.planes.refusals import Kind, Refusal
 
@@ -132,7 +132,7 @@ def _check_one_packet(service: VirtualServer, capabilities: Capabilities) -> Ite
     if not capabilities.one_packet:
         message = f"{service.label}: data plane '{capabilities.name}' keeps a session for every client: ops has no effect"
         yield UnsupportedFeature("ops", message, "choose another data_plane")
-    elif any(server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) for server in service.possible_servers):
+    elif any(server.forwarding in TRANSLATING for server in service.possible_servers):
         message = (
             f"{service.label}: with ops, replies keep the real server's source address: there is no connection entry for NAT"
         )

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from relevo.model import Forwarding, PlaneTimeouts, Protocol, Sysctl
+from relevo.model import PlaneTimeouts, Protocol, Sysctl
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.plane_name import PlaneName
-from relevo.model.service_table import PlaneSettings, SyncState, SyncTask
+from relevo.model.service_table import TRANSLATING, PlaneSettings, SyncState, SyncTask
 from relevo.planes.capacity import FixedCapacity
 from relevo.planes.interface import Capabilities, NoAccessLists
 from relevo.schedulers import SCHEDULERS
@@ -24,7 +24,7 @@ def user_space_capabilities(name: str) -> Capabilities:
         name=name,
         transports=frozenset((Protocol.TCP, Protocol.UDP)),
         schedulers=frozenset(SCHEDULERS),
-        forwarding=frozenset((Forwarding.NAT, Forwarding.FULLNAT)),
+        forwarding=TRANSLATING,
         any_port=False,
         translates_versions=True,
         marks=False,

@@ -227,7 +227,7 @@ def read_links(data):
     for read in (
         rtnetlink.decode_addresses,
         rtnetlink.decode_links,
-        lambda each: map(traffic_control.priority_of, each),
+        lambda each: map(traffic_control.read_filter, each),
         xfrm.protected_networks,
         nftables.hooks_in_use,
         lambda rules: map(nftables.source_of, rules),

@@ -30,7 +30,7 @@ from relevo.planes.ebpf.select_interfaces import Device, addressed_first, device
 from relevo.planes.ebpf.syscall import BPF_F_BEFORE, TCX_EGRESS, TCX_INGRESS
 from relevo.planes.interface import PlaneEvent
 from relevo.wire.netlink import traffic_control
-from relevo.wire.netlink.traffic_control import EGRESS, INGRESS
+from relevo.wire.netlink.traffic_control import EGRESS, INGRESS, PRIORITY
 
 # From linux/bpf.h and linux/if_link.h.
 XDP: Final = 37
@@ -244,7 +244,7 @@ class Attacher:
         try:
             link = syscall.link_create(program, device.index, TCX_INGRESS, BPF_F_BEFORE)
         except OSError as error:
-            if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOTSUP):
+            if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
                 raise
             add_filter(device.index, program)  # the kernel has no TCX
             return Hook.TC
@@ -356,22 +356,23 @@ def _u32(value: int) -> bytes:
 # persists after the daemon exits without being pinned, and any tool can delete it.
 
 
-PRIORITY: Final = traffic_control.PRIORITY
+def _filters(index: int, hook: int) -> list[traffic_control.Filter]:
+    return list(map(traffic_control.read_filter, request_once(ROUTE, traffic_control.list_filters, index, hook)))
 
 
 def filter_priorities(index: int) -> set[int]:
-    return {traffic_control.priority_of(reply) for reply in request_once(ROUTE, traffic_control.list_filters, index)}
+    return {each.priority for each in _filters(index, INGRESS)}
 
 
-def filter_program_ids(index: int) -> set[int]:
-    return {traffic_control.program_of(reply) for reply in request_once(ROUTE, traffic_control.list_filters, index)} - {0}
+def filter_program_ids(index: int, hook: int = INGRESS) -> set[int]:
+    return {each.program_id for each in _filters(index, hook)} - {0}
 
 
 def remove_filter(index: int) -> None:
     """Delete Relevo's filters from ``clsact``; the qdisc stays, because other tools may use it."""
     _remove_egress_filter(index)
     with contextlib.suppress(OSError):
-        request_once(ROUTE, traffic_control.delete_filters, index, PRIORITY)
+        request_once(ROUTE, traffic_control.delete_filter, index, INGRESS, PRIORITY)
 
 
 def add_filter(index: int, program: int) -> None:
@@ -389,7 +390,7 @@ def add_filter(index: int, program: int) -> None:
 
 # -- egress ------------------------------------------------------------------------------------------------------------
 
-EGRESS_PRIORITY: Final = traffic_control.PRIORITY + 1
+EGRESS_PRIORITY: Final = PRIORITY + 1
 """The filter's priority. It differs from that at the ingress, because the qdisc ``ingress`` has one list for both."""
 
 
@@ -446,18 +447,14 @@ class EgressPrograms:
 def _ensure_egress_filter(index: int, program: int) -> None:
     """The ingress filter has already added the qdisc."""
     program_id = syscall.program_id(program)
-    if program_id in _program_ids(index, EGRESS):
+    if program_id in filter_program_ids(index, EGRESS):
         return
     request_once(ROUTE, traffic_control.replace_filter, index, EGRESS_PRIORITY, program, "relevo", EGRESS)
-    if program_id in _program_ids(index, INGRESS):
+    if program_id in filter_program_ids(index, INGRESS):
         _remove_egress_filter(index)
         raise OSError(errno.EEXIST, "replace the interface's ingress qdisc with clsact")
 
 
-def _program_ids(index: int, hook: int) -> set[int]:
-    return {traffic_control.program_of(reply) for reply in request_once(ROUTE, traffic_control.list_filters, index, hook)}
-
-
 def _remove_egress_filter(index: int) -> None:
     with contextlib.suppress(OSError):  # it has none
-        request_once(ROUTE, traffic_control.delete_filters, index, EGRESS_PRIORITY, EGRESS)
+        request_once(ROUTE, traffic_control.delete_filter, index, EGRESS, EGRESS_PRIORITY)

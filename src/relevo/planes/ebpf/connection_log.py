@@ -21,7 +21,7 @@ _HASH, _RING_BUFFER, _NO_PREALLOC = 1, 27, 1  # BPF_MAP_TYPE_…, BPF_F_…
 class LogMaps:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
-        self._lost = self._count_lost()
+        self._lost = self._instance.count_of(Reason.COUNT_LOG_LOST)
 
     @property
     def enabled(self) -> bool:
@@ -49,10 +49,6 @@ class LogMaps:
     def take(self) -> LogBatch:
         if not self.enabled:
             return LogBatch()
-        reported, self._lost = self._lost, self._count_lost()
+        reported, self._lost = self._lost, self._instance.count_of(Reason.COUNT_LOG_LOST)
         with contextlib.closing(RingBuffer(self._instance.maps["log_ring"], RECORD.size)) as ring:
             return LogBatch(b"".join(ring.read(MAX_BATCH)), self._lost - reported)
-
-    def _count_lost(self) -> int:
-        counts = self._instance.maps["reasons"].per_cpu(Reason.COUNT_LOG_LOST.to_bytes(4, "little"))
-        return sum(int.from_bytes(count, "little") for count in counts)

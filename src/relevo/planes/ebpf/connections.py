@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from relevo.host.network.route_lookup import local_address_towards
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.ended_connections import EndedConnection, EndedServers
-from relevo.model.service_table import Connection, ConnectionFilter, ServerEntry
+from relevo.model.service_table import TRANSLATING, Connection, ConnectionFilter, ServerEntry
 from relevo.planes.ebpf.layout import (
     SNAT_FROM_VIP,
     ConnectionFlag,
@@ -108,7 +108,7 @@ def untransferable_connections(
 def _may_use_other_source(server: ServerEntry, value: ServerValue, synced_sources: frozenset[str]) -> bool:
     """A server on this node may see the address of the client or the VIP (``select_local_source`` in ``bpf/local_server.h``)."""
     if value.is_local:
-        return server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
+        return server.forwarding in TRANSLATING
     if server.forwarding is not Forwarding.FULLNAT:
         return False
     return not server.local_addresses or not synced_sources.issuperset(server.local_addresses)
@@ -129,7 +129,7 @@ def _ended_connection(
     source = client
     destination = virtual
     is_delivered_unchanged = value.is_local and entry.flags & ConnectionFlag.NO_OUTPUT
-    if server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) and not is_delivered_unchanged:
+    if server.forwarding in TRANSLATING and not is_delivered_unchanged:
         keeps_port = not value.port or entry.flags & ConnectionFlag.KEEP_PORT
         destination = Endpoint(server.endpoint.address, virtual.port if keeps_port else port_from_network(value.port))
         if entry.flags & ConnectionFlag.FULLNAT:

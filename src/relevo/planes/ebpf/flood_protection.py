@@ -21,7 +21,7 @@ from relevo.model.service_table import FloodProtectionState, LimitedSource
 from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
 from relevo.planes.ebpf.loader.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import IPV4_OFFSET, KEY, mask_bytes, text_of
-from relevo.planes.ebpf.shared_arrays import MmapArray
+from relevo.planes.ebpf.shared_arrays import MmapArray, clear_value
 
 KEY_LIFETIME_S: Final = 3600.0
 """Seconds after which the challenge key is rotated. A client whose challenge is in progress then gets a new one."""
@@ -61,7 +61,7 @@ class FloodProtection:
         if settings.src_conn_rate or settings.src_conn_cur:
             limit = self._limits[number]
             if not old_flags & ServiceFlag.LIMITED:
-                ctypes.memset(ctypes.byref(limit), 0, ctypes.sizeof(limit))
+                clear_value(limit)
             limit.mask.bytes[:] = mask_bytes(settings.src_prefix_v6 if ipv6 else settings.src_prefix_v4, ipv6)
             limit.burst, limit.rate, limit.open = settings.src_conn_burst, settings.src_conn_rate, settings.src_conn_cur
             flags |= ServiceFlag.LIMITED
@@ -70,7 +70,7 @@ class FloodProtection:
     def _write_challenge(self, number: int, old_flags: int, threshold: int) -> None:
         challenge = self._challenges[number]
         if not old_flags & ServiceFlag.SYN_PROOF or challenge.above != threshold:  # other edits must not end an active challenge
-            ctypes.memset(ctypes.byref(challenge), 0, ctypes.sizeof(challenge))
+            clear_value(challenge)
             challenge.since = challenge.began = self._instance.jiffies()
             challenge.above = threshold
             challenge.up = threshold == 0  # a threshold of 0 keeps the challenge always active

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import ctypes
 from struct import Struct
 from typing import Final
 
@@ -13,12 +11,10 @@ from relevo.model.service_table import TRANSLATING, ClientOutcomes, Handshakes, 
 from relevo.planes.ebpf.layout import HandshakesValue, OutcomesValue, RefusalsValue
 from relevo.planes.ebpf.loader.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import Server, Service
-from relevo.planes.ebpf.ring_buffer import RingBuffer
-from relevo.planes.ebpf.shared_arrays import MmapArray
+from relevo.planes.ebpf.ring_buffer import NotificationRing
+from relevo.planes.ebpf.shared_arrays import MmapArray, clear_value
 from relevo.planes.interface import RejectReason
 
-NOTIFICATION_SIZE: Final = 4
-"""A record in ``failure_ring`` is the slot of a server."""
 _VALUE: Final = Struct("<5Q8x2I")
 """``HandshakesValue`` without its times. For ten thousand servers, this is much faster than reading each field."""
 
@@ -34,12 +30,12 @@ class HandshakeCounters:
         self._servers: dict[int, ServerKey] = {}  # the latest server in each slot
 
     def add_service(self, service: Service) -> None:
-        _clear(self._refusals[service.number])
-        _clear(self._outcomes[service.number])
+        clear_value(self._refusals[service.number])
+        clear_value(self._outcomes[service.number])
 
     def add_server(self, service: Service, server: Server) -> None:
         """Start the counters of a new or returning server at 0."""
-        _clear(self._handshakes[server.number])
+        clear_value(self._handshakes[server.number])
         self.adopt_server(service, server)
 
     def adopt_server(self, service: Service, server: Server) -> None:
@@ -74,16 +70,7 @@ class HandshakeCounters:
 
     async def failing_servers(self) -> list[ServerKey]:
         """Wait for notifications from the programs, and return their servers."""
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
-        with contextlib.closing(RingBuffer(self._instance.maps["failure_ring"], NOTIFICATION_SIZE)) as ring:
-            loop.add_reader(ring.descriptor, readable.set)
-            try:
-                await readable.wait()
-            finally:
-                loop.remove_reader(ring.descriptor)
-            slots = dict.fromkeys(int.from_bytes(record, "little") for record in ring.read(ring.capacity))
+        with contextlib.closing(NotificationRing(self._instance.maps["failure_ring"])) as ring:
+            await ring.wait()
+            slots = ring.take_numbers()
         return [self._servers[slot] for slot in slots if slot in self._servers]
-
-
-def _clear(value: ctypes.Structure) -> None:
-    ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))

@@ -25,8 +25,8 @@ from relevo.model import Protocol
 from relevo.planes.ebpf import fullnat_sources, loopback_sysctls
 from relevo.planes.ebpf.attach import Attacher
 from relevo.planes.ebpf.fullnat_sources import SourcePorts
-from relevo.planes.ebpf.layout import mapped
 from relevo.planes.ebpf.loader.loaded_instance import Instance
+from relevo.planes.ebpf.map_entries import key_of
 from relevo.planes.ebpf.netfilter import NetfilterProgram
 from relevo.planes.ebpf.syscall import Map, as_plane_error
 from relevo.planes.ebpf.table import Table
@@ -201,7 +201,7 @@ class IpsecPolicies:
             self._store(xfrm.protected_networks(request_once(XFRM, xfrm.list_policies)))
 
     def _store(self, networks: Iterable[IPv4Network | IPv6Network]) -> None:
-        protected = {_key(network) for network in networks}
+        protected = {key_of(str(network).encode()) for network in networks}
         present = set(self._policies.keys())
         for key in present - protected:
             self._policies.delete(key)
@@ -213,9 +213,3 @@ class IpsecPolicies:
 
     def close(self) -> None:
         self._changes.close()
-
-
-def _key(network: IPv4Network | IPv6Network) -> bytes:
-    """Return ``struct policy_key``."""
-    bits = network.prefixlen + (96 if network.version == 4 else 0)
-    return bits.to_bytes(4, "little") + mapped(network.network_address.packed)

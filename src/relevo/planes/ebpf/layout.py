@@ -1,7 +1,7 @@
 """Map values as ctypes structures. This file mirrors ``bpf/layout.h``, in the same order; that file documents each field.
 
 Change a structure in both files; the tests compare them by name. Pinned maps survive upgrades, so every change needs a new
-``LAYOUT_VERSION``. ``load_or_adopt.KEPT`` lists the maps that can be reused across versions.
+``LAYOUT_VERSION``.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ its length and the flag ``BUSY``. The content follows, padded to a multiple of e
 
 from __future__ import annotations
 
+import asyncio
 import mmap
 from struct import Struct
 from typing import Final
@@ -90,3 +91,22 @@ class RingBuffer:
         self._produced.release()
         for memory in (self._consumer_page, self._producer_page, self._data):
             memory.close()
+
+
+class NotificationRing(RingBuffer):
+    """A ring whose records are 32-bit numbers, such as the slots of failing servers."""
+
+    def __init__(self, ring: Map) -> None:
+        super().__init__(ring, _WORD.size)
+
+    async def wait(self) -> None:
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self.descriptor, readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(self.descriptor)
+
+    def take_numbers(self) -> list[int]:
+        """Remove the pending records, and return each of their numbers once."""
+        return list(dict.fromkeys(int.from_bytes(record, "little") for record in self.read(self.capacity)))

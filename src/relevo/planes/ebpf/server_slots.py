@@ -14,7 +14,6 @@ A free slot is reused as late as possible, so that a server whose health check f
 
 from __future__ import annotations
 
-import ctypes
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -24,7 +23,7 @@ from relevo.model.service_table import ServerEntry
 from relevo.planes.ebpf.layout import BUCKET_SLOTS, NO_INDEX, ServerValue
 from relevo.planes.ebpf.loader.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import FORWARDINGS, Server
-from relevo.planes.ebpf.shared_arrays import MmapArray, SlotAllocator
+from relevo.planes.ebpf.shared_arrays import MmapArray, SlotAllocator, clear_value
 
 FIRST: Final = 1
 """Slot 0 means "no server" to the programs."""
@@ -158,5 +157,5 @@ class ServerSlots:
 
 
 def _clear(value: ServerValue, generation: int) -> None:
-    ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))
+    clear_value(value)
     value.generation = generation

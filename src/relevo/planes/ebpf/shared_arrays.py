@@ -52,6 +52,10 @@ class MmapArray(Generic[Value]):
                 yield first + index, self._value_type.from_buffer_copy(memory, index * self._size)
 
 
+def clear_value(value: ctypes.Structure) -> None:
+    ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))
+
+
 # -- allocation --------------------------------------------------------------------------------------------------------
 
 

@@ -49,6 +49,7 @@ TCX_EGRESS: Final = 47
 BPF_F_BEFORE: Final = 1 << 3  # run before all existing programs, because any of them could end the chain
 ARRAY: Final = 2  # BPF_MAP_TYPE_ARRAY
 _RING_BUFFER: Final = 27  # BPF_MAP_TYPE_RINGBUF
+_MAX_GROWTH: Final = 512  # the bytes by which a packet may grow in a test run
 _MAX_PROGRAMS_PER_HOOK: Final = 64  # BPF_MPROG_MAX
 
 
@@ -362,13 +363,12 @@ class TestRun(NamedTuple):
     duration_ns: int
 
 
-def test_run(program: int, data: bytes, *, repeat: int = 1, max_growth: int = 512, context: bytes = b"") -> TestRun:
+def test_run(program: int, data: bytes, *, repeat: int = 1, context: bytes = b"") -> TestRun:
     """Run a program on a packet in the kernel; a run that a signal interrupts is repeated.
 
-    ``max_growth`` is the number of bytes by which the packet may grow. ``context`` is a leading part of the program's context
-    (``struct __sk_buff`` or ``struct xdp_md``).
+    ``context`` is a leading part of the program's context (``struct __sk_buff`` or ``struct xdp_md``).
     """
-    packet_in, packet_out = create_string_buffer(data, len(data)), create_string_buffer(len(data) + max_growth)
+    packet_in, packet_out = create_string_buffer(data, len(data)), create_string_buffer(len(data) + _MAX_GROWTH)
     attr = _TestRunAttr(prog_fd=program, repeat=repeat, data_in=addressof(packet_in), data_size_in=len(data))
     if context:
         context_in = create_string_buffer(context, len(context))

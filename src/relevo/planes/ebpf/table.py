@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, TunnelChecksum
 from relevo.model.port_ranges import KeyIndex, equivalent_endpoints
 from relevo.model.service_table import (
+    TRANSLATING,
     AddServer,
     AddService,
     DeleteServer,
@@ -77,7 +78,7 @@ from relevo.planes.ebpf.requirements import MAX_SERVERS
 from relevo.planes.ebpf.server_lists import ServerLists, restart_wrr
 from relevo.planes.ebpf.server_slots import ServerSlots
 from relevo.planes.ebpf.service_index import ServiceIndex
-from relevo.planes.ebpf.shared_arrays import MmapArray, SlotAllocator
+from relevo.planes.ebpf.shared_arrays import MmapArray, SlotAllocator, clear_value
 from relevo.planes.interface import Refused
 from relevo.planes.refusals import Kind, Refusal
 from relevo.schedulers import maglev
@@ -221,7 +222,7 @@ class Table:
             return Refusal(Kind.TOO_MANY_SERVICES, limit=self._instance.maps["services"].max_entries)
         number = self._free_services.allocate()
         value = self._service_values[number]
-        ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))
+        clear_value(value)
         service = self.services[entry.key] = Service(entry, number, value)
         self.handshakes.add_service(service)
         self._write_service(service)
@@ -576,7 +577,7 @@ class Table:
     def local_server_addresses(self) -> set[str]:
         """Return the addresses of the NAT and FULLNAT servers on this node."""
         entries = (server.entry for server in self._servers() if server.value.is_local)
-        return {entry.endpoint.address for entry in entries if entry.forwarding in (Forwarding.NAT, Forwarding.FULLNAT)}
+        return {entry.endpoint.address for entry in entries if entry.forwarding in TRANSLATING}
 
     def fullnat_addresses(self) -> set[str]:
         """Return the source addresses that FULLNAT uses."""

@@ -19,6 +19,7 @@ from relevo.errors import PlaneError
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.running_kernel import kernel_version
 from relevo.model.service_table import Connection, ServiceState
+from relevo.planes.capacity import table_entries
 from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.kernel import PROC
 from relevo.wire.ipvs_proc import ConnectionLine, read_connections, read_origins
@@ -35,12 +36,8 @@ Pages = Iterable[list[str]]
 Result = TypeVar("Result")
 
 
-def count_entries(table: Iterable[ServiceState]) -> int:
-    return sum(server.active + server.inactive + server.persistent for state in table for server in state.servers)
-
-
 def is_large(table: Iterable[ServiceState]) -> bool:
-    return count_entries(table) > (LARGE_IF_LINEAR if kernel_version() >= LINEAR_SINCE else LARGE_IF_QUADRATIC)
+    return table_entries(table) > (LARGE_IF_LINEAR if kernel_version() >= LINEAR_SINCE else LARGE_IF_QUADRATIC)
 
 
 async def read(consume: Callable[[Pages], Result], name: str = "ip_vs_conn") -> Result:

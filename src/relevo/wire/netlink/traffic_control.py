@@ -63,11 +63,12 @@ _HEAD = struct.Struct("=BxxxiIII")
 
 
 class Filter(NamedTuple):
-    """A filter as the kernel lists it. ``name`` is that of an eBPF program."""
+    """A filter as the kernel lists it. ``name`` and ``program_id`` are those of an eBPF program."""
 
     priority: int
     handle: int
     name: str = ""
+    program_id: int = 0
 
 
 def add_clsact(sequence: int, index: int) -> bytes:
@@ -98,7 +99,8 @@ def add_filter(sequence: int, index: int, hook: int, program: int, handle: int, 
     return message(NEW_FILTER, ADD, sequence, body)
 
 
-def delete_filter(sequence: int, index: int, hook: int, priority: int, handle: int) -> bytes:
+def delete_filter(sequence: int, index: int, hook: int, priority: int, handle: int = 0) -> bytes:
+    """Return the request that deletes a filter or, without a handle, all filters with this priority."""
     return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, handle, hook) + text(_TCA_KIND, "bpf"))
 
 
@@ -110,38 +112,21 @@ def replace_filter(sequence: int, index: int, priority: int, program: int, name:
     return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
 
 
-def delete_filters(sequence: int, index: int, priority: int, hook: int = INGRESS) -> bytes:
-    return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, 0, hook) + text(_TCA_KIND, "bpf"))
-
-
 def list_filters(sequence: int, index: int, hook: int = INGRESS) -> bytes:
     """Return the request for the filters at ``INGRESS`` or ``EGRESS``."""
     return message(GET_FILTER, LIST, sequence, _HEAD.pack(0, index, 0, hook, 0))
 
 
-def priority_of(reply: Message) -> int:
-    """Return the priority of a filter in the reply to ``list_filters``."""
-    *_, information = unpack(_HEAD, reply.payload, "filter")
-    return int(information) >> 16
-
-
-def program_of(reply: Message) -> int:
-    """Return the program id of a ``bpf`` filter in the reply to ``list_filters``; 0 for any other filter."""
-    values = attributes(reply.payload[_HEAD.size :])
-    if bytes(values.get(_TCA_KIND, b"")) != b"bpf\0" or _TCA_OPTIONS not in values:
-        return 0
-    return read_u32(attributes(values[_TCA_OPTIONS]).get(_TCA_BPF_ID))
-
-
 def read_filter(reply: Message) -> Filter:
     """Decode a reply to ``list_filters``."""
-    _, _, handle, _, _ = unpack(_HEAD, reply.payload, "filter")
+    _, _, handle, _, information = unpack(_HEAD, reply.payload, "filter")
+    priority = information >> 16
     values = attributes(reply.payload[_HEAD.size :])
     if read_text(values.get(_TCA_KIND)) != "bpf" or _TCA_OPTIONS not in values:
-        return Filter(priority_of(reply), handle)
+        return Filter(priority, handle)
     options = attributes(values[_TCA_OPTIONS])
-    return Filter(priority_of(reply), handle, read_text(options.get(_TCA_BPF_NAME)))
+    return Filter(priority, handle, read_text(options.get(_TCA_BPF_NAME)), read_u32(options.get(_TCA_BPF_ID)))
 
 
-def _head(index: int, priority: int, handle: int, hook: int = INGRESS) -> bytes:
+def _head(index: int, priority: int, handle: int, hook: int) -> bytes:
     return _HEAD.pack(0, index, handle, hook, priority << 16 | _ALL_PROTOCOLS)

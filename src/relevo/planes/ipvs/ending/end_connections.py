@@ -13,6 +13,7 @@ import contextlib
 import socket
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import product
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ from relevo.host.network import conntrack
 from relevo.host.running_kernel import kernel_version
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.ended_connections import ANY_CLIENT, EndedConnection, EndedServers
-from relevo.model.service_table import Connection, ServerEntry, ServerKey, ServiceEntry, ServiceState
+from relevo.model.service_table import TRANSLATING, Connection, ServerEntry, ServerKey, ServiceEntry, ServiceState
 from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.kernel import KernelIpvs, read_sysctl
 from relevo.planes.ipvs.sysctls import IpvsSysctls, Purpose
@@ -81,14 +82,12 @@ def select_targets(
     listed: Iterable[Target], table: Sequence[ServiceState], ended: EndedServers, ended_earlier: Collection[ServerKey]
 ) -> Selection:
     """Select the targets of ``ended``. A target that may belong to a server in the table is never selected."""
-    services = {state.service.key for state in table}
-    marks = [key for key in services if key.mark]
-    present = {(state.service.key, each.server.endpoint) for state in table for each in state.servers}
+    possible = Owners(table)
     targets: dict[Target, ServerEntry] = {}
     affects_others = False
     for target in listed:
-        owners = set(possible_owners(target, services, marks))
-        if owners & present:
+        owners = possible.of(target)
+        if owners & possible.present:
             continue
         if servers := owners & ended.keys():
             if target.protocol is Protocol.TCP:
@@ -107,19 +106,25 @@ def connection_patterns(ended: EndedServers) -> list[EndedConnection]:
     ]
 
 
-def possible_owners(target: Target, services: Collection[ServiceKey], marks: Sequence[ServiceKey]) -> Iterator[ServerKey]:
-    """Yield the servers to which a connection may belong. The kernel does not list its firewall mark."""
-    exact = ServiceKey(target.protocol, target.virtual)
-    any_port = ServiceKey(target.protocol, Endpoint(target.virtual.address, 0))
-    if exact in services:
-        keys: Sequence[ServiceKey] = [exact]
-    elif any_port in services:
-        keys = [any_port]
-    else:
-        keys = marks
-    for key in keys:
-        yield key, target.server
-        yield key, Endpoint(target.server.address, 0)
+class Owners:
+    """Finds the servers to which a connection may belong, in the services of a table and in ``deleted`` ones."""
+
+    def __init__(self, table: Sequence[ServiceState], deleted: Iterable[ServiceKey] = ()) -> None:
+        self.present = {(state.service.key, each.server.endpoint) for state in table for each in state.servers}
+        self._services = {state.service.key for state in table}.union(deleted)
+        self._marks = [key for key in self._services if key.mark]
+
+    def of(self, target: Target) -> set[ServerKey]:
+        """The kernel does not list the firewall mark of a connection."""
+        exact = ServiceKey(target.protocol, target.virtual)
+        any_port = ServiceKey(target.protocol, Endpoint(target.virtual.address, 0))
+        if exact in self._services:
+            keys = [exact]
+        elif any_port in self._services:
+            keys = [any_port]
+        else:
+            keys = self._marks
+        return set(product(keys, (target.server, Endpoint(target.server.address, 0))))
 
 
 def ended_connection(client: Endpoint, target: Target, entry: ServerEntry, *, is_deleted: bool) -> EndedConnection:
@@ -127,7 +132,7 @@ def ended_connection(client: Endpoint, target: Target, entry: ServerEntry, *, is
         client=client,
         virtual=target.virtual,
         source=client,
-        destination=target.server if entry.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) else target.virtual,
+        destination=target.server if entry.forwarding in TRANSLATING else target.virtual,
         server=target.server.address,
         forwarding=entry.forwarding,
         tunnel=entry.tunnel,
@@ -166,7 +171,7 @@ class TranslatedSources:
     def __init__(self, ended: EndedServers) -> None:
         self._ended = ended
         self._replies: dict[Direction, Direction] = {}  # by the client's direction
-        is_translated = any(entry.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) for entry in ended.values())
+        is_translated = any(entry.forwarding in TRANSLATING for entry in ended.values())
         if is_translated and read_sysctl("conntrack") == "1":
             # Without ctnetlink in the kernel, the sender of the resets reports the servers that do not respond.
             with contextlib.suppress(OSError):

@@ -17,7 +17,7 @@ from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.service_table import ServerKey
 from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.ending import expire_entries
-from relevo.planes.ipvs.ending.end_connections import Target, TranslatedSources, ended_connection
+from relevo.planes.ipvs.ending.end_connections import Owners, Target, TranslatedSources, ended_connection
 from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.planes.ipvs.table import IpvsTable
 
@@ -40,7 +40,7 @@ async def end_local_clients(ended: EndedServers, table: IpvsTable) -> list[Ended
     listed = await listing.read(lambda pages: list(_entries(pages, sockets, ended)))
 
     def expire(batch: Sequence[_Entry], kernel: KernelIpvs) -> list[EndedConnection]:
-        present = {(state.service.key, each.server.endpoint) for state in table.read(kernel) for each in state.servers}
+        present = Owners(table.read(kernel)).present
         entries = [entry for entry in batch if entry.server not in present]  # a server may have returned meanwhile
         expire_entries.expire(kernel, [entry.expiring for entry in entries if entry.expiring])
         return [sources.with_source(entry.connection) for entry in entries]

@@ -27,7 +27,7 @@ from relevo.model.service_table import ServerEntry, ServerKey, ServiceState
 from relevo.model.sysctls import KEEP_NODEST_CONN
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import listing
-from relevo.planes.ipvs.ending.end_connections import Target, possible_owners
+from relevo.planes.ipvs.ending.end_connections import Owners, Target
 from relevo.planes.ipvs.handover import sync_daemons
 from relevo.planes.ipvs.kernel import KernelIpvs, is_backup_only
 from relevo.planes.ipvs.sysctls import IpvsSysctls
@@ -163,14 +163,11 @@ class ClosedEntries:
     def _send(self, batch: Sequence[_Candidate], states: StatesByServer, kernel: KernelIpvs) -> None:
         if self._sysctls.always_deletes_entries:  # the kernel is deleting the entries, and a message would create them again
             return
-        table = self._table.read(kernel)
-        present = {(state.service.key, each.server.endpoint) for state in table for each in state.servers}
-        services = {state.service.key for state in table} | {key for key, _ in states}
-        marks = [key for key in services if key.mark]
+        possible = Owners(self._table.read(kernel), deleted=(key for key, _ in states))
         expiring: dict[Target, set[str]] = {}  # the states
         for target in {candidate.target for candidate in batch}:
-            owners = set(possible_owners(target, services, marks))
-            if owners.isdisjoint(present):
+            owners = possible.of(target)
+            if owners.isdisjoint(possible.present):
                 expiring[target] = {state for owner in owners for state in states.get(owner, ())}
         expire(kernel, [each.expiring for each in batch if each.state in expiring.get(each.target, ())])
 

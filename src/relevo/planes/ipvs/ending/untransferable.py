@@ -12,7 +12,7 @@ from relevo.model import Forwarding, Protocol
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import ServiceState
 from relevo.planes.ipvs import listing
-from relevo.planes.ipvs.ending.end_connections import TranslatedSources, clients_by_target, ended_connection, possible_owners
+from relevo.planes.ipvs.ending.end_connections import Owners, TranslatedSources, clients_by_target, ended_connection
 
 
 async def untransferable_connections(
@@ -27,14 +27,13 @@ async def untransferable_connections(
     }
     if not servers:
         return []
-    services = {state.service.key for state in table}
-    marks = [key for key in services if key.mark]
+    possible = Owners(table)
     sources = await in_daemon_thread(lambda: TranslatedSources(servers))
     own_addresses = await in_daemon_thread(local_addresses)
     listed = await listing.read(lambda pages: clients_by_target(listing.connections_of(pages)).open)
     connections = []
     for target, clients in listed.items():
-        owners = servers.keys() & set(possible_owners(target, services, marks))
+        owners = servers.keys() & possible.of(target)
         if not owners or target.protocol is not Protocol.TCP or target.virtual.address not in vips:
             continue
         entry = servers[owners.pop()]

@@ -21,8 +21,8 @@ from typing import Final
 from relevo.errors import PlaneError
 from relevo.host.sockets.sync_socket import interface_index
 from relevo.model.service_table import SyncTask
+from relevo.planes.capacity import table_entries
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import sync_daemons, table_transfer
 from relevo.planes.ipvs.handover.filter_window import LIMIT_S
 from relevo.planes.ipvs.handover.reset_filter import ResetFilter
@@ -136,7 +136,7 @@ class Handover:
 
     def _has_table(self, master_entries: int) -> bool:
         """Whether this node has recently sent or received a whole table. The kernel has synchronised all later connections."""
-        if listing.count_entries(self.sender.services.own) < MIN_ENTRY_SHARE * master_entries:
+        if table_entries(self.sender.services.own) < MIN_ENTRY_SHARE * master_entries:
             return False
         age_s = time.monotonic() - max(self._received_at, self.sender.finished_at)
         return self._request is None and age_s < RECENT_SHARE * self.sender.services.tcp_timeout_s
@@ -153,7 +153,7 @@ class Handover:
         if self._task is None or not sync_daemons.sends_every_connection():
             return False
         self._responses.clear()
-        table_transfer.send(self._task, Notice(Kind.QUERY, listing.count_entries(self.sender.services.own)))
+        table_transfer.send(self._task, Notice(Kind.QUERY, table_entries(self.sender.services.own)))
         await asyncio.sleep(table_transfer.RESPONSE_S)
         return self._responses == {Kind.HAS_TABLE}
 

@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
 import enum
 import errno
-import os
 import struct
 from collections.abc import Collection
 from ctypes import Structure, c_uint64
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from relevo.errors import PlaneError
-from relevo.host.processes import privileges
 from relevo.model import Endpoint
-from relevo.planes.ebpf.loader.libbpf import Object
-from relevo.planes.ebpf.object_paths import IPVS_RESETS, object_file
-from relevo.planes.ebpf.requirements import MISSING_CAPABILITIES
+from relevo.planes.ebpf.object_paths import IPVS_RESETS
 from relevo.planes.ebpf.shared_arrays import MmapArray
-from relevo.planes.ebpf.syscall import Map
+from relevo.planes.ipvs.bpf_object import BpfObject
 from relevo.planes.ipvs.handover.tc_filters import Programs
 
 _ENDPOINT: Final = struct.Struct("=3Q")
@@ -45,22 +39,17 @@ class _Settings(Structure):
     _fields_ = [(name, c_uint64) for name in ("drops_resets_until", "drops_untranslated_until", "endpoint_count", "generation")]
 
 
-class FilterProgram:
-    """The loaded programs. They drop nothing before ``set_deadlines``. ``PlaneError`` if loading fails."""
+class FilterProgram(BpfObject):
+    """The loaded programs. They drop nothing before ``set_deadlines``."""
 
     def __init__(self) -> None:
-        if not privileges.can_load_bpf():
-            raise PlaneError(MISSING_CAPABILITIES)
-        with contextlib.closing(Object(object_file(IPVS_RESETS))) as loaded:
-            loaded.load()
-            descriptors = loaded.program_descriptors()
-            self._maps = {name: Map(descriptor) for name, descriptor in loaded.map_descriptors().items()}
-        self.programs = Programs.of(ingress=descriptors["relevo_reset_in"], egress=descriptors["relevo_reset_out"])
-        self._settings = MmapArray(self._maps["reset_settings"], _Settings)[0]
+        super().__init__(IPVS_RESETS)
+        self.pair = Programs(egress=self.programs["relevo_reset_out"], ingress=self.programs["relevo_reset_in"])
+        self._settings = MmapArray(self.maps["reset_settings"], _Settings)[0]
 
     def set_endpoints(self, protected: Collection[Protected]) -> None:
         """Raise ``OSError`` if there are too many. A search that runs meanwhile may miss, which lets a packet pass."""
-        array = self._maps["reset_endpoints"]
+        array = self.maps["reset_endpoints"]
         self._settings.endpoint_count = 0
         if len(protected) > array.max_entries:
             raise OSError(errno.E2BIG, f"there are more than {array.max_entries} served ports and NAT servers")
@@ -74,12 +63,6 @@ class FilterProgram:
         self._settings.generation = generation
         self._settings.drops_untranslated_until = _nanoseconds(untranslated_until)
         self._settings.drops_resets_until = _nanoseconds(resets_until)
-
-    def close(self) -> None:
-        for each in self._maps.values():
-            each.close()
-        for program in self.programs:
-            os.close(program.descriptor)
 
 
 def _numbers(protected: Protected) -> tuple[int, int, int]:

@@ -66,7 +66,7 @@ class ResetFilter:
             self._load_error = str(error).partition("\n")[0]  # the other lines are the verifier's log
             self._report(PlaneEvent(f"ipvs: {self.notes[0]}"))
         else:
-            self._loaded = program, Attachments(program.programs)
+            self._loaded = program, Attachments(program.pair)
             load_kernel_modules()
 
     @property

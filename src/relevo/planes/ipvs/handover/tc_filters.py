@@ -20,6 +20,7 @@ from relevo.host.network.netlink import ROUTE, dump_or_empty, request_once
 from relevo.host.running_kernel import kernel_version, load_module
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.syscall import BPF_F_BEFORE, TCX_EGRESS, TCX_INGRESS
+from relevo.planes.ipvs.bpf_object import Program
 from relevo.wire.netlink import traffic_control
 from relevo.wire.netlink.traffic_control import EGRESS, INGRESS, IPVS_PRIORITY, Filter
 
@@ -32,18 +33,9 @@ _ALREADY_GONE: Final = (errno.ENOENT, errno.EINVAL, errno.ENODEV)
 """There is no such filter, qdisc or interface."""
 
 
-class Program(NamedTuple):
-    descriptor: int
-    id: int
-
-
 class Programs(NamedTuple):
     egress: Program
     ingress: Program
-
-    @classmethod
-    def of(cls, *, ingress: int, egress: int) -> Programs:
-        return cls(*(Program(descriptor, syscall.program_id(descriptor)) for descriptor in (egress, ingress)))
 
 
 class Attachments:

@@ -21,7 +21,7 @@ from relevo.host.network.local_addresses import list_addresses, list_links
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.select_interfaces import ARPHRD_ETHER, L3_HARDWARE_TYPES
 from relevo.planes.ebpf.syscall import BPF_F_BEFORE, TCX_EGRESS, TCX_INGRESS
-from relevo.planes.ipvs.handshakes.maps import Program
+from relevo.planes.ipvs.bpf_object import Program
 from relevo.wire.netlink.rtnetlink import Link
 
 # -- attachments -------------------------------------------------------------------------------------------------------

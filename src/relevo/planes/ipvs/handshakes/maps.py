@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator
 from ctypes import Structure, c_uint8, c_uint16, c_uint32, c_uint64, sizeof
-from typing import Final, NamedTuple
+from typing import Final
 
-from relevo.errors import PlaneError
-from relevo.host.processes import privileges
 from relevo.model.service_table import ClientOutcomes, Handshakes
-from relevo.planes.ebpf.loader.libbpf import Object
-from relevo.planes.ebpf.object_paths import IPVS_HANDSHAKES, object_file
-from relevo.planes.ebpf.requirements import MISSING_CAPABILITIES
-from relevo.planes.ebpf.ring_buffer import RingBuffer
+from relevo.planes.ebpf.object_paths import IPVS_HANDSHAKES
+from relevo.planes.ebpf.ring_buffer import NotificationRing
 from relevo.planes.ebpf.shared_arrays import MmapArray
-from relevo.planes.ebpf.syscall import Map, program_id
+from relevo.planes.ipvs.bpf_object import BpfObject
 
 TIMEOUT_MS: Final = 3000
 """A handshake without a result has failed after this time. The programs have the same constant."""
-_NOTIFICATION_SIZE: Final = 4
 _CLIENT_UNKNOWN, _CLIENT_SERVED_BEFORE = 0, 1
 
 
@@ -62,23 +55,13 @@ class _Flag(Structure):
     _fields_ = (("is_set", c_uint64),)
 
 
-class Program(NamedTuple):
-    descriptor: int
-    id: int
-
-
-class HandshakeMaps:
-    """The loaded programs, and a record of counters for each key (``keys``). ``PlaneError`` if loading fails."""
+class HandshakeMaps(BpfObject):
+    """The loaded programs, and a record of counters for each key (``keys``)."""
 
     def __init__(self) -> None:
-        if not privileges.can_load_bpf():
-            raise PlaneError(MISSING_CAPABILITIES)
-        with contextlib.closing(Object(object_file(IPVS_HANDSHAKES))) as loaded:
-            loaded.load()
-            self.programs = {name: Program(each, program_id(each)) for name, each in loaded.program_descriptors().items()}
-            self.maps = {name: Map(descriptor) for name, descriptor in loaded.map_descriptors().items()}
+        super().__init__(IPVS_HANDSHAKES)
         self.capacity = self.maps["records"].max_entries - 1
-        self.ring = RingBuffer(self.maps["notifications"], _NOTIFICATION_SIZE)
+        self.ring = NotificationRing(self.maps["notifications"])
         self._records = MmapArray(self.maps["records"], Record)
         self._buckets = MmapArray(self.maps["buckets"], _Bucket)
         self._observes_udp = MmapArray(self.maps["observes_udp"], _Flag)
@@ -95,10 +78,7 @@ class HandshakeMaps:
 
     def close(self) -> None:
         self.ring.close()
-        for each in self.maps.values():
-            each.close()
-        for program in self.programs.values():
-            os.close(program.descriptor)
+        super().close()
 
     # -- records -----------------------------------------------------------------------------------------------
 
@@ -166,8 +146,7 @@ class HandshakeMaps:
 
     def notified_keys(self) -> list[int]:
         """Remove the pending notifications, and return the keys of their records."""
-        numbers = dict.fromkeys(int.from_bytes(record, "little") for record in self.ring.read(self.ring.capacity))
-        return [self._records[number].key for number in numbers]
+        return [self._records[number].key for number in self.ring.take_numbers()]
 
     # -- timeouts ----------------------------------------------------------------------------------------------
 

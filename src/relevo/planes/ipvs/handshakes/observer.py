@@ -85,12 +85,7 @@ class HandshakeObserver:
         observation = self._observation
         if observation is None:
             return await asyncio.Future[list[ServerKey]]()
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(observation.maps.ring.descriptor, readable.set)
-        try:
-            await readable.wait()
-        finally:
-            loop.remove_reader(observation.maps.ring.descriptor)
+        await observation.maps.ring.wait()
         return await in_thread(observation.counters.notified_servers)
 
     def close(self) -> None:
