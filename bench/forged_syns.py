@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from tests.ebpf.rig import PORT, VIRTUAL, Network
+from tests.ebpf.rig import PORT, VIRTUAL, DirectorNetwork
 from tests.support.daemon import count_servers_in_plane
 from tests.support.waiting import wait_until
 
@@ -55,7 +55,7 @@ def configuration(method: str) -> str:
     return "global_defs {\n data_plane ebpf\n}\n" + service
 
 
-def add_routes(network: Network, method: str) -> None:
+def add_routes(network: DirectorNetwork, method: str) -> None:
     """Route the servers' SYN-ACKs to the client's namespace, which drops those for forged addresses."""
     with network.inside("director"), netlink() as ip:
         ip.route("add", dst=FLOOD_SOURCES, gateway="10.1.0.2")
@@ -68,7 +68,7 @@ def add_routes(network: Network, method: str) -> None:
 
 
 @contextlib.contextmanager
-def daemon(network: Network, method: str) -> Iterator[Path]:
+def daemon(network: DirectorNetwork, method: str) -> Iterator[Path]:
     """Run Relevo on the director, and yield its run directory."""
     with tempfile.TemporaryDirectory(prefix="relevo-bench-") as here:
         Path(here, "conf").write_text(configuration(method))
@@ -97,7 +97,7 @@ def watch_health(run_dir: Path, seconds: int) -> set[str]:
     return problems
 
 
-async def measure(network: Network, flood: Flood, method: str, client_rate: float, seconds: int, rate: int) -> list[str]:
+async def measure(network: DirectorNetwork, flood: Flood, method: str, client_rate: float, seconds: int, rate: int) -> list[str]:
     listen = partial(Server, partial(network.inside, "servers"), checker=DIRECTOR)
     servers = [listen(Endpoint(address, PORT)) for address in SERVERS]
     if method == "DR":
@@ -125,7 +125,7 @@ async def measure(network: Network, flood: Flood, method: str, client_rate: floa
 def main(seconds: int = SECONDS, rate: int = SYN_RATE) -> None:
     def run(case: tuple[str, float]) -> list[str]:
         method, client_rate = case
-        with contextlib.closing(Network()) as network:
+        with contextlib.closing(DirectorNetwork()) as network:
             add_routes(network, method)
             flood = Flood(network.inside, ("client", "eth0"), ("director", "outside"), SERVICE)
             return asyncio.run(measure(network, flood, method, client_rate, seconds, rate))

@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from msgspec.structs import replace
-from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, Servers, running
+from tests.ebpf.rig import PORT, VIRTUAL, DirectorNetwork, Plane, Servers, running
 
 from bench.measure import print_table, save
 from bench.syns import FLOOD_SOURCES, Flood
@@ -57,7 +57,7 @@ table ip seen {{
 """
 
 
-def connect(network: Network, to: Endpoint, source: str = "") -> socket.socket:
+def connect(network: DirectorNetwork, to: Endpoint, source: str = "") -> socket.socket:
     sock = network.socket("client")
     if source:
         sock.bind((source, 0))
@@ -81,14 +81,14 @@ def exchanges(held: list[socket.socket], seconds: float) -> tuple[list[float], i
     return times, lost
 
 
-def packets_at_servers(network: Network) -> int:
+def packets_at_servers(network: DirectorNetwork) -> int:
     """Return the number of flood packets that reached the servers."""
     with network.inside("servers"):
         listed = subprocess.run(["nft", "list", "table", "ip", "seen"], check=True, capture_output=True, text=True).stdout
     return int(listed.partition("counter packets ")[2].split()[0])
 
 
-def measure(network: Network, plane: Plane, method: Forwarding, flood_protection: FloodProtectionSettings) -> list[str]:
+def measure(network: DirectorNetwork, plane: Plane, method: Forwarding, flood_protection: FloodProtectionSettings) -> list[str]:
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, PORT))
     server = "10.2.0.14" if method in (Forwarding.DR, Forwarding.TUN) else "10.2.0.11"
     entry = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=method)
@@ -139,7 +139,7 @@ def measure(network: Network, plane: Plane, method: Forwarding, flood_protection
     return row
 
 
-def measure_connection_flood(network: Network, plane: Plane, flood_protection: FloodProtectionSettings) -> list[str]:
+def measure_connection_flood(network: DirectorNetwork, plane: Plane, flood_protection: FloodProtectionSettings) -> list[str]:
     """Open connections from 100 sources; return a row with their success rate and the effect on other clients."""
     idle, busy = (ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, port)) for port in (PORT, FLOODED_PORT))
     for key in (idle, busy):
@@ -181,7 +181,7 @@ def measure_connection_flood(network: Network, plane: Plane, flood_protection: F
 
 
 @contextmanager
-def connection_flood(network: Network) -> Iterator[list[float]]:
+def connection_flood(network: DirectorNetwork) -> Iterator[list[float]]:
     """Run the connection flood in the context. Afterwards the list holds its attempts, its successes and the seconds."""
     argv = ["taskset", "-c", "1", str(compile_native("connection_flood")), VIRTUAL, str(FLOODED_PORT), "10.7.100.1", str(SOURCES)]
     with network.inside("client"):
@@ -204,7 +204,7 @@ def time_limit_changes(plane: Plane, key: ServiceKey, flood_protection: FloodPro
     return time.monotonic() - started
 
 
-def time_connection(network: Network, to: Endpoint, source: str) -> float:
+def time_connection(network: DirectorNetwork, to: Endpoint, source: str) -> float:
     """Exchange one byte on a new connection and return the elapsed seconds."""
     started = time.monotonic()
     with network.socket("client") as sock:
@@ -223,7 +223,7 @@ def decapsulate() -> None:
     opened.close()
 
 
-def prepare(network: Network) -> None:
+def prepare(network: DirectorNetwork) -> None:
     """Configure the servers to accept packets for the VIP and to count the flood packets."""
     with network.inside("servers"):
         subprocess.run(["nft", "-f", "-"], input=COUNTER, text=True, check=True)
@@ -240,7 +240,7 @@ def prepare(network: Network) -> None:
 def main(*options: str) -> None:
     raise_descriptor_limit()
     os.sched_setaffinity(0, {0})
-    network = Network()
+    network = DirectorNetwork()
     flood_protection = FloodProtectionSettings() if "--off" in options else FloodProtectionSettings(syn_challenge=0)
     rows = []
     try:

@@ -7,23 +7,32 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conformance.selftest import Topology
-from tests.ebpf.rig import Network, Servers
+from tests.blocking_plane import BlockingPlane
+from tests.conformance.ending import EndingRig
+from tests.conformance.selftest import SelftestNetwork
+from tests.ebpf.rig import DirectorNetwork, Servers
 
 
 @pytest.fixture
-def topology() -> Iterator[Topology]:
-    with contextlib.closing(Topology()) as created:
+def topology() -> Iterator[SelftestNetwork]:
+    with SelftestNetwork() as created:
         yield created
 
 
 @pytest.fixture(scope="module")
-def network() -> Iterator[Network]:
-    with contextlib.closing(Network()) as created:
+def network() -> Iterator[DirectorNetwork]:
+    with DirectorNetwork() as created:
         yield created
 
 
 @pytest.fixture(scope="module")
-def servers(network: Network) -> Iterator[Servers]:
+def servers(network: DirectorNetwork) -> Iterator[Servers]:
     with contextlib.closing(Servers(network)) as created:
+        yield created
+
+
+@pytest.fixture
+def rig(topology: SelftestNetwork, director: BlockingPlane) -> Iterator[EndingRig]:
+    """The test's module or class provides ``director``."""
+    with EndingRig(topology, director) as created:
         yield created

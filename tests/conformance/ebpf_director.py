@@ -11,15 +11,15 @@ import pytest
 from relevo.planes.ebpf.loader.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
 from tests.blocking_plane import BlockingPlane
-from tests.conformance.host_setups import Host
-from tests.conformance.selftest import Topology
+from tests.conformance.host_setups import HostSetup
+from tests.conformance.selftest import SelftestNetwork
 from tests.ebpf.rig import SMALL
 
 
 class Director(BlockingPlane):
     """A data plane in the director namespace of a test network."""
 
-    def __init__(self, topology: Topology, path: Path | None = None) -> None:
+    def __init__(self, topology: SelftestNetwork, path: Path | None = None) -> None:
         """If ``path`` is given, reuse the programs that are already loaded there."""
         if path is None:
             path = ROOT / "relevo" / f"selftest-{os.getpid()}"
@@ -51,14 +51,13 @@ def loaded_programs() -> Iterator[Path]:
 
 
 @pytest.fixture
-def director(topology: Topology, loaded_programs: Path) -> Iterator[Director]:
+def director(topology: SelftestNetwork, loaded_programs: Path) -> Iterator[Director]:
     created = Director(topology, loaded_programs)
     yield created
     created.clear()
 
 
 @pytest.fixture
-def host(topology: Topology, director: Director) -> Iterator[Host]:
-    created = Host(topology, director.apply, forwards_packets=True, refresh=director.observe)
-    yield created
-    created.close()
+def host(topology: SelftestNetwork, director: Director) -> Iterator[HostSetup]:
+    with HostSetup(topology, director.apply, forwards_packets=True, refresh=director.observe) as created:
+        yield created

@@ -27,7 +27,7 @@ from relevo.model.service_table import (
 )
 from relevo.node import reset_packets
 from tests.blocking_plane import BlockingPlane
-from tests.conformance.selftest import ADDRESS_FAMILY, CLIENT, DIRECTOR, PORT, REPLY_S, SERVER, VIRTUAL, Topology
+from tests.conformance.selftest import ADDRESS_FAMILY, CLIENT, DIRECTOR, PORT, REPLY_S, SERVER, VIRTUAL, SelftestNetwork
 from tests.conftest import program
 from tests.scale import sized
 from tests.support.waiting import wait_until
@@ -67,7 +67,7 @@ class Service(NamedTuple):
 class EndingRig(contextlib.ExitStack):
     """Services with one server each. The test has both sockets of every connection, and neither sends by itself."""
 
-    def __init__(self, topology: Topology, director: BlockingPlane) -> None:
+    def __init__(self, topology: SelftestNetwork, director: BlockingPlane) -> None:
         super().__init__()
         self.topology = topology
         self.director = director
@@ -160,11 +160,6 @@ class EndingRig(contextlib.ExitStack):
 
 class EndingSuite:
     """Base class. A subclass provides the fixture ``director``."""
-
-    @pytest.fixture
-    def rig(self, topology, director):
-        with EndingRig(topology, director) as rig:
-            yield rig
 
     @pytest.mark.parametrize(("method", "family"), [(NAT, 4), (NAT, 6), (FULLNAT, 4), (FULLNAT, 6), (DR, 4), (DR, 6), (TUN, 4)])
     def test_both_ends_of_idle_and_busy_connections_are_reset_each_time(self, rig, method, family):

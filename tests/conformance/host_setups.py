@@ -26,14 +26,15 @@ from scripts.host_features import FEATURES, Feature, Support
 from relevo.firewall.inspect_firewall_and_routing import survey_host_network
 from relevo.host.running_kernel import netfilter_unavailable_reason
 from relevo.host.sockets.address_conflict_listener import ClaimListener
-from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
+from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.interface import Refused
 from tests.conformance.netfilter_queue import Queue
-from tests.conformance.selftest import ADDRESS_FAMILY, CLIENT, DIRECTOR, GATEWAY, PORT, SERVER, VIRTUAL, Topology
-from tests.ebpf.rig import load_classifier, marking_program
+from tests.conformance.selftest import ADDRESS_FAMILY, CLIENT, DIRECTOR, GATEWAY, PORT, SERVER, VIRTUAL, SelftestNetwork
+from tests.ebpf.rig import ACCEPT_ALL, add_addresses, add_marking_filter, load_classifier
+from tests.support.socket_thread import socket_thread
 
 WAIT_S: Final = 1.3
 """A lost SYN is retransmitted after one second."""
@@ -41,6 +42,7 @@ TIMEOUT_S: Final = 12.0
 """Timeout for steps that must eventually succeed. It is long because an emulated host is slow."""
 SECOND_CLIENT: Final = "10.0.0.9"
 TUN: Final = "vpn0"
+VPN_DIRECTOR, VPN_PEER = "10.99.0.1", "10.99.0.2"
 FALLBACK_TUN: Final = "/run/relevo-test-tun"
 FTP, DATA_PORT = 21, 50_021
 ALL_FRAMES, IPV4_FRAMES = 3, 0x0800
@@ -73,42 +75,36 @@ def transfers_intact(sender: Socket, receiver: Socket) -> bool:
         return reader.read(BULK_BYTES) == data
 
 
-class Host:
+class HostSetup(contextlib.ExitStack):
     """The network of one test: NAT through a director with IP forwarding on. ``apply`` changes the table of the data plane, and
     ``refresh`` makes the data plane detect changes on the host.
     """
 
     def __init__(
-        self, topology: Topology, apply: Apply, *, forwards_packets: bool, refresh: Callable[[], object] = lambda: None
+        self, topology: SelftestNetwork, apply: Apply, *, forwards_packets: bool, refresh: Callable[[], object] = lambda: None
     ) -> None:
+        super().__init__()
         self.topology, self.apply, self.refresh = topology, apply, refresh
+        self.client, self.director, self.server = topology.client, topology.director, topology.server
         self.forwards_packets = forwards_packets
         """True if the data plane forwards packets, false if it terminates connections."""
-        self._cleanups: list[Callable[[], object]] = []
         self._translates = False
         self.timeout_s = TIMEOUT_S
         topology.set_forwarding(1)
-        topology.address("client", "br0", SECOND_CLIENT, 24)
+        add_addresses(topology.client, "br0", f"{SECOND_CLIENT}/24")
         self.listen("server")
 
-    def listen(self, namespace: str, port: int = PORT, address: str = "") -> Socket:
+    def listen(self, namespace: str, port: int = PORT, address: str = "") -> None:
         """Start a server in a namespace. It sends the name of the namespace on each connection."""
-        with self.topology.inside(namespace):
-            listener = socket.socket()
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind((address, port))
-        listener.listen(64)
 
-        def serve() -> None:
+        def serve(listener: Socket) -> None:
             with contextlib.suppress(OSError):
                 while True:
-                    accepted, _ = listener.accept()
-                    with accepted:
+                    with listener.accept()[0] as accepted:
                         accepted.sendall(namespace.encode())
 
-        threading.Thread(target=serve, daemon=True).start()
-        self._cleanups += [lambda: listener.shutdown(socket.SHUT_RDWR), listener.close]
-        return listener
+        with self.topology.inside(namespace):
+            self.enter_context(socket_thread(socket.create_server((address, port)), serve))
 
     def serve(self, server: str = SERVER[4], port: int = PORT, **fields: Any) -> None:
         """Add a virtual service with one real server."""
@@ -125,9 +121,7 @@ class Host:
         self, port: int = PORT, source: tuple[str, int] = ("", 0), *, namespace: str = "client", limit_s: float = WAIT_S
     ) -> str:
         """Connect to the VIP and return the name of the namespace that replies, or an empty string."""
-        with self.topology.inside(namespace):
-            client = socket.socket()
-        with client:
+        with self.topology.hosts[namespace].socket() as client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             client.settimeout(limit_s)
             client.bind(source)
@@ -166,10 +160,8 @@ class Host:
 
     def socket(self, namespace: str, kind: int = socket.SOCK_STREAM, family: int = 4) -> Socket:
         """Create a socket in a namespace. It is closed at the end of the test."""
-        with self.topology.inside(namespace):
-            created = socket.socket(ADDRESS_FAMILY[family], kind)
+        created = self.enter_context(self.topology.hosts[namespace].socket(ADDRESS_FAMILY[family], kind))
         created.settimeout(self.timeout_s)
-        self._cleanups.append(created.close)
         return created
 
     def flow_stops(self, client: Socket, server: Socket) -> bool:
@@ -188,27 +180,32 @@ class Host:
     @contextlib.contextmanager
     def queue(self, allows: Callable[[bytes], bool] = lambda _: True) -> Iterator[Queue]:
         """Send every packet for the VIP to an NFQUEUE program in user space."""
-        self.run("director", *f"iptables-legacy -A INPUT -d {VIRTUAL[4]} -j NFQUEUE".split())
-        with self.topology.inside("director"):
+        self.director.run(*f"iptables-legacy -A INPUT -d {VIRTUAL[4]} -j NFQUEUE".split())
+        with self.director.inside():
             queue = Queue(allows)
         with contextlib.closing(queue):
             self.refresh()
             yield queue
 
-    def run(self, namespace: str, *command: str, text: str = "") -> None:
-        """Run a command in a namespace."""
-        with self.topology.inside(namespace):
-            done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, (command, done.stderr)
-
     def shell(self, namespace: str, lines: str) -> None:
         """Run shell commands in a namespace, and make the data plane detect the changes."""
-        self.run(namespace, "sh", "-ec", lines.replace("iptables ", "iptables-legacy "))
+        self.topology.hosts[namespace].shell(lines.replace("iptables ", "iptables-legacy "))
         self.refresh()
+
+    def route_vip_via(self, gateway: str) -> None:
+        self.client.ip(f"route replace {VIRTUAL[4]} via {gateway}")
+
+    def add_link(self, namespace: str, network: str) -> str:
+        """Connect a namespace to the director by another interface in a /24; return the director's address there."""
+        peer = self.topology.hosts[namespace]
+        peer.add_veth("added", self.director, f"to-{namespace}")
+        add_addresses(peer, "added", f"{network}.2/24")
+        add_addresses(self.director, f"to-{namespace}", f"{network}.1/24")
+        return f"{network}.1"
 
     def require_interface_type(self, kind: str) -> None:
         """Skip the test unless the kernel supports this interface type."""
-        with self.topology.inside("server"), netlink() as ip:
+        with self.server.inside(), netlink() as ip:
             try:
                 ip.link("add", ifname="tried", kind=kind)
             except NetlinkError as error:
@@ -217,8 +214,7 @@ class Host:
 
     def qdisc_bytes(self, interface: str) -> int:
         """Return the number of bytes that have passed the qdisc of a director interface."""
-        with self.topology.inside("director"):
-            return int(json.loads(subprocess.check_output(["tc", "-j", "-s", "qdisc", "show", "dev", interface]))[0]["bytes"])
+        return int(json.loads(self.director.run("tc", "-j", "-s", "qdisc", "show", "dev", interface))[0]["bytes"])
 
     @contextlib.contextmanager
     def rules(self, hook: str, *rules: tuple[str, str]) -> Iterator[None]:
@@ -226,22 +222,22 @@ class Host:
         priority = -150 if hook == "prerouting" else 0
         lines = (f"type filter hook {hook} priority {priority}; policy accept;", *(rule for rule, _ in rules))
         try:
-            self.run("director", "nft", "-f", "-", text="\n".join(("table ip t {", "chain c {", *lines, "}", "}", "")))
+            self.director.run("nft", "-f", "-", stdin="\n".join(("table ip t {", "chain c {", *lines, "}", "}", "")))
             end = ("nft", "delete", "table", "ip", "t")
         except AssertionError:  # the kernel has no nftables (user-mode Linux)
             table = "mangle" if hook == "prerouting" else "filter"
             for _, rule in rules:
-                self.run("director", *f"iptables-legacy -t {table} -A {hook.upper()} {rule}".split())
+                self.director.run(*f"iptables-legacy -t {table} -A {hook.upper()} {rule}".split())
             end = ("iptables-legacy", "-t", table, "-F", hook.upper())
         self.refresh()
         yield
-        self.run("director", *end)
+        self.director.run(*end)
         self.refresh()
 
-    def vpn(self, namespace: str, near: str, far: str) -> None:
+    def vpn(self, namespace: str) -> None:
         """Connect the director and ``namespace`` by a device without Ethernet headers, like a VPN."""
         ends = []
-        for name, address in (("director", near), (namespace, far)):
+        for name, address in (("director", VPN_DIRECTOR), (namespace, VPN_PEER)):
             with self.topology.inside(name), netlink() as ip:
                 end = os.open(tun_device(), os.O_RDWR)
                 fcntl.ioctl(end, 0x400454CA, struct.pack("16sH22x", TUN.encode(), 0x1001))  # TUNSETIFF with IFF_TUN | IFF_NO_PI
@@ -260,13 +256,9 @@ class Host:
 
         thread = threading.Thread(target=join, daemon=True)
         thread.start()
-        self._cleanups += [stop.set, thread.join]
+        self.callback(thread.join)
+        self.callback(stop.set)
         self.refresh()
-
-    def close(self) -> None:
-        for close in self._cleanups:
-            with contextlib.suppress(OSError):
-                close()
 
 
 def tun_device() -> str:
@@ -282,7 +274,7 @@ def tun_device() -> str:
 # -- scenarios ---------------------------------------------------------------------------------------------------------
 
 
-def banned(host: Host, hook: str) -> None:
+def banned(host: HostSetup, hook: str) -> None:
     host.serve()
     assert host.serves()
     with host.rules(hook, CLIENT_BAN):
@@ -291,7 +283,7 @@ def banned(host: Host, hook: str) -> None:
     assert host.serves(source=(CLIENT[4], 0))
 
 
-def allow_list(host: Host) -> None:
+def allow_list(host: HostSetup) -> None:
     host.serve()
     allowed = [(f"ip saddr {address} accept", f"-s {address} -j ACCEPT") for address in (SECOND_CLIENT, SERVER[4])]
     with host.rules("input", *allowed, ("drop", "-j DROP")):
@@ -299,7 +291,7 @@ def allow_list(host: Host) -> None:
         require_support(not host.request(source=(CLIENT[4], 0)))
 
 
-def rate_limit(host: Host) -> None:
+def rate_limit(host: HostSetup) -> None:
     host.serve()
     assert host.serves()
     to_service, burst = f"-p tcp --dport {PORT} --syn", "-m limit --limit 1/h --limit-burst 2 -j ACCEPT"
@@ -312,17 +304,17 @@ def rate_limit(host: Host) -> None:
     require_support(answers == [True, True, False, False])
 
 
-def queue(host: Host) -> None:
+def queue(host: HostSetup) -> None:
     """Like Suricata or Snort in inline mode: the program accepts all packets except those from one client."""
     host.serve()
     with host.queue(lambda packet: packet[12:16] != socket.inet_aton(CLIENT[4])):
         assert host.serves(source=(SECOND_CLIENT, 0))
         require_support(not host.request(source=(CLIENT[4], 0), limit_s=SILENCE_S))
-        with host.topology.inside("director"):
+        with host.director.inside():
             assert survey_host_network().uses_nfqueue
 
 
-def queue_holds(host: Host) -> None:
+def queue_holds(host: HostSetup) -> None:
     client, server = host.udp_service()
     with host.queue() as program:
         program.flowing.clear()
@@ -334,7 +326,7 @@ def queue_holds(host: Host) -> None:
         assert server.recv(99) == b"next"
 
 
-def queue_program_exits(host: Host) -> None:
+def queue_program_exits(host: HostSetup) -> None:
     host.serve()
     with host.queue():
         assert host.serves()
@@ -343,7 +335,7 @@ def queue_program_exits(host: Host) -> None:
     assert host.serves()
 
 
-def reject(host: Host) -> None:
+def reject(host: HostSetup) -> None:
     host.serve()
     host.shell("director", f"iptables -A INPUT -s {CLIENT[4]} -p tcp -j REJECT --reject-with tcp-reset")
     assert host.serves(source=(SECOND_CLIENT, 0))
@@ -352,7 +344,7 @@ def reject(host: Host) -> None:
     require_support(client.connect_ex((VIRTUAL[4], PORT)) == errno.ECONNREFUSED)
 
 
-def redirect(host: Host) -> None:
+def redirect(host: HostSetup) -> None:
     """Redirect a banned client to a local port, for example to a page that explains the ban."""
     host.serve()
     host.listen("director", 9000)
@@ -361,15 +353,15 @@ def redirect(host: Host) -> None:
     require_support(host.request(source=(CLIENT[4], 0), limit_s=TIMEOUT_S) == "director")
 
 
-def dnat_to_service(host: Host) -> None:
+def dnat_to_service(host: HostSetup) -> None:
     host.serve()
     if os.path.exists("/proc/sys/net/ipv4/vs/conntrack"):
-        host.topology.sysctl("director", "ipv4/vs/conntrack", 1)
+        host.director.set_sysctls({"ipv4/vs/conntrack": 1})
     host.shell("director", f"iptables -t nat -A PREROUTING -p tcp --dport 9000 -j DNAT --to {VIRTUAL[4]}:{PORT}")
     require_support(host.serves(9000))
 
 
-def notrack(host: Host) -> None:
+def notrack(host: HostSetup) -> None:
     host.serve()
     host.shell(
         "director",
@@ -381,10 +373,9 @@ def notrack(host: Host) -> None:
     require_support(not host.request(source=(CLIENT[4], 0), limit_s=SILENCE_S))
 
 
-def stateful_input(host: Host) -> None:
+def stateful_input(host: HostSetup) -> None:
     """One open port, and a strict reverse path filter."""
-    for name in ("veth10", "veth12", "lo"):
-        host.topology.sysctl("director", f"ipv4/conf/{name}/rp_filter", 1)
+    host.director.set_sysctls({f"ipv4/conf/{name}/rp_filter": 1 for name in ("veth10", "veth12", "lo")})
     host.shell(
         "director",
         f"""iptables -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
@@ -400,7 +391,7 @@ def stateful_input(host: Host) -> None:
     require_support(not host.request(PORT + 2))
 
 
-def docker(host: Host) -> None:
+def docker(host: HostSetup) -> None:
     """Docker's rules for a container with a published port. Its source NAT must not be reported."""
     host.shell(
         "director",
@@ -416,15 +407,15 @@ def docker(host: Host) -> None:
         iptables -A FORWARD -i docker0 -j ACCEPT
         iptables -A DOCKER-USER -i veth12 -j ACCEPT""",
     )
-    with host.connection() as (client, server), host.topology.inside("director"):
+    with host.connection() as (client, server), host.director.inside():
         assert transfers_intact(server, client)
         assert not survey_host_network().translates_sources
 
 
-def large_datagrams(host: Host) -> None:
+def large_datagrams(host: HostSetup) -> None:
     """A single fragmented datagram arrives intact. No rule uses conntrack, so none makes the kernel reassemble."""
     ends = [host.udp_service(family) for family in (4, 6)]
-    host.run("director", "ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP")
+    host.director.run("ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP")
     with host.rules("input", UNRELATED_RULE):
         for client, server in ends:
             datagram = os.urandom(5000)
@@ -432,7 +423,7 @@ def large_datagrams(host: Host) -> None:
             assert server.recv(9000) == datagram
 
 
-def flow_ban(host: Host) -> None:
+def flow_ban(host: HostSetup) -> None:
     client, server = host.udp_service()
     client.send(b"first")
     server.recv(99)
@@ -442,21 +433,21 @@ def flow_ban(host: Host) -> None:
     assert server.recv(99) == b"last"
 
 
-def route_ban(host: Host) -> None:
+def route_ban(host: HostSetup) -> None:
     """Ban a client with a blackhole route. The service uses DR, so replies do not need that route."""
     host.topology.add_vip_to_server()
     host.serve(forwarding=Forwarding.DR)
     assert host.serves(source=(CLIENT[4], 0))
-    host.topology.sysctl("director", "ipv4/conf/all/rp_filter", 2)
-    host.run("director", "ip", "route", "add", "blackhole", CLIENT[4])
+    host.director.set_sysctls({"ipv4/conf/all/rp_filter": 2})
+    host.director.ip(f"route add blackhole {CLIENT[4]}")
     host.refresh()
     require_support(not host.request(source=(CLIENT[4], 0), limit_s=SILENCE_S))
 
 
-def service_without_servers(host: Host) -> None:
+def service_without_servers(host: HostSetup) -> None:
     """The FORWARD policy is DROP, as with Docker or ufw. The service has no real server."""
     assert host.apply(AddService(ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))))) == []
-    host.run("director", "iptables-legacy", "-P", "FORWARD", "DROP")
+    host.director.run("iptables-legacy", "-P", "FORWARD", "DROP")
     host.refresh()
     client = host.socket("client")
     with pytest.raises(ConnectionError):
@@ -464,35 +455,31 @@ def service_without_servers(host: Host) -> None:
         client.recv(1)
 
 
-def masquerade(host: Host) -> None:
+def masquerade(host: HostSetup) -> None:
     """The server has no route to its clients."""
     host.serve()
-    host.run("server", "ip", "route", "del", "default")
+    host.server.ip("route del default")
     with contextlib.suppress(FileNotFoundError):  # only IPVS has this sysctl
-        host.topology.sysctl("director", "ipv4/vs/conntrack", 1)
-    host.run("director", *f"iptables-legacy -t nat -A POSTROUTING -d {SERVER[4]} -j MASQUERADE".split())
+        host.director.set_sysctls({"ipv4/vs/conntrack": 1})
+    host.director.run(*f"iptables-legacy -t nat -A POSTROUTING -d {SERVER[4]} -j MASQUERADE".split())
     host.refresh()
     require_support(host.serves())
 
 
-def route_based_vpn(host: Host) -> None:
+def route_based_vpn(host: HostSetup) -> None:
     """A VTI's policy covers all addresses but matches no packet here, so it must not cause forwarding by the kernel."""
     host.serve()
-    policy = "ip xfrm policy add dir out dst 0.0.0.0/0 mark 100 tmpl dst 192.0.2.2 proto esp mode tunnel"
-    host.run("director", *policy.split())
+    host.director.ip("xfrm policy add dir out dst 0.0.0.0/0 mark 100 tmpl dst 192.0.2.2 proto esp mode tunnel")
     with host.rules("forward", ("iifname lo drop", "-i lo -j DROP")):
         assert host.serves()
 
 
-def new_interfaces(host: Host) -> None:
+def new_interfaces(host: HostSetup) -> None:
     """Client and server send through new interfaces that the data plane has not detected yet."""
     with host.connection() as (client, server):
-        for namespace, network in (("client", "10.97.0"), ("server", "10.98.0")):
-            host.topology.add_veth(namespace, "added", "director", f"to-{namespace}")
-            host.topology.address(namespace, "added", f"{network}.2", 24)
-            host.topology.address("director", f"to-{namespace}", f"{network}.1", 24)
-        host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
-        host.run("server", "ip", "route", "replace", "default", "via", "10.98.0.1")
+        for_client, for_server = host.add_link("client", "10.97.0"), host.add_link("server", "10.98.0")
+        host.route_vip_via(for_client)
+        host.server.ip(f"route replace default via {for_server}")
         for end in (client, server):
             end.sendall(b"meanwhile")
         host.refresh()
@@ -502,35 +489,27 @@ def new_interfaces(host: Host) -> None:
             raise Unsupported from None
 
 
-def forward_ban(host: Host) -> None:
+def forward_ban(host: HostSetup) -> None:
     host.serve()
     assert host.serves()
     with host.rules("forward", (f"ip saddr {SERVER[4]} drop", f"-s {SERVER[4]} -j DROP")):
         require_support(not host.request())
 
 
-def marks(host: Host) -> None:
+def marks(host: HostSetup) -> None:
     host.serve(key=ServiceKey.of_mark(7), server_port=0 if host.forwards_packets else PORT)
     match = f"ip daddr {VIRTUAL[4]} tcp dport {PORT}"
     with host.rules("prerouting", (f"{match} meta mark set 7", f"-d {VIRTUAL[4]} -p tcp --dport {PORT} -j MARK --set-mark 7")):
         require_support(host.serves())
 
 
-def tc_marks(host: Host) -> None:
+def tc_marks(host: HostSetup) -> None:
     host.serve(key=ServiceKey.of_mark(5), server_port=0 if host.forwards_packets else PORT)
-    program = marking_program(5)
-    try:
-        with host.topology.inside("director"), netlink() as ip:
-            index = index_of(ip, "veth10")
-            with contextlib.suppress(Exception):  # the data plane may have added it
-                ip.tc("add", "clsact", index)
-            ip.tc("add-filter", "bpf", index, parent=0xFFFFFFF2, prio=1, fd=program, name="m", classid=1, direct_action=True)
-        require_support(host.serves())
-    finally:
-        os.close(program)
+    add_marking_filter(host.director, "veth10", 5)
+    require_support(host.serves())
 
 
-def tc_ingress(host: Host) -> None:
+def tc_ingress(host: HostSetup) -> None:
     """Ingress traffic is shaped by redirecting it through an IFB interface, as SQM does."""
     host.require_interface_type("ifb")
     host.shell(
@@ -540,106 +519,98 @@ def tc_ingress(host: Host) -> None:
         tc qdisc replace dev veth10 clsact
         tc filter add dev veth10 ingress protocol ip u32 match u32 0 0 action mirred egress redirect dev shaper""",
     )
-    with host.connection() as (client, server), host.topology.inside("director"):
+    with host.connection() as (client, server), host.director.inside():
         assert transfers_intact(client, server)
         assert survey_host_network().tc_filter_interfaces == ("veth10",)
     require_support(host.qdisc_bytes("shaper") > BULK_BYTES)
 
 
-def tc_egress(host: Host) -> None:
+def tc_egress(host: HostSetup) -> None:
     host.shell("director", f"tc qdisc add dev veth12 root {SHAPER}")
     with host.connection() as (client, server):
         assert transfers_intact(client, server)
     assert host.qdisc_bytes("veth12") > BULK_BYTES
 
 
-def no_forwarding(host: Host) -> None:
+def no_forwarding(host: HostSetup) -> None:
     host.topology.set_forwarding(0)
     host.serve()
     require_support(bool(host.request(limit_s=3)))
 
 
-def strict_rp_filter(host: Host) -> None:
-    for name in ("all", "veth10", "veth12", "lo"):
-        host.topology.sysctl("director", f"ipv4/conf/{name}/rp_filter", 1)
+def strict_rp_filter(host: HostSetup) -> None:
+    host.director.set_sysctls({f"ipv4/conf/{name}/rp_filter": 1 for name in ("all", "veth10", "veth12", "lo")})
     host.serve()
     assert host.serves()
 
 
-def second_uplink(host: Host, selector: str) -> None:
+def second_uplink(host: HostSetup, selector: str) -> None:
     """The main table has a wrong route to the client. A policy rule selects another table with the right one."""
     host.serve()
-    for command in (
-        f"ip route add default via {CLIENT[4]} dev veth10 table 77",
-        f"ip rule add {selector} lookup 77",
-        f"ip route replace {CLIENT[4]}/32 via {SERVER[4]} dev veth12",
-    ):
-        host.run("director", *command.split())
-    host.run("director", "ip", "neigh", "flush", "all")
+    host.director.ip(
+        f"route add default via {CLIENT[4]} dev veth10 table 77",
+        f"rule add {selector} lookup 77",
+        f"route replace {CLIENT[4]}/32 via {SERVER[4]} dev veth12",
+        "neigh flush all",
+    )
 
 
-def source_rules(host: Host) -> None:
+def source_rules(host: HostSetup) -> None:
     second_uplink(host, f"from {VIRTUAL[4]}")
     assert host.serves(source=(CLIENT[4], 0))
 
 
-def port_rules(host: Host) -> None:
+def port_rules(host: HostSetup) -> None:
     second_uplink(host, f"sport {PORT}")
     require_support(host.serves(source=(CLIENT[4], 0)))
 
 
-def mark_rules(host: Host) -> None:
+def mark_rules(host: HostSetup) -> None:
     second_uplink(host, "fwmark 9")
     with host.rules("prerouting", (f"ip saddr {SERVER[4]} meta mark set 9", f"-s {SERVER[4]} -j MARK --set-mark 9")):
         require_support(host.serves(source=(CLIENT[4], 0)))
 
 
-def ipsec(host: Host, address: str) -> None:
+def ipsec(host: HostSetup, address: str) -> None:
     """An IPsec policy requires ESP, but there are no keys: no packet may leave unencrypted."""
     host.serve()
     assert host.serves(source=(CLIENT[4], 0))
-    policy = f"ip xfrm policy add dir out dst {address} tmpl dst {address} proto esp mode transport"
-    host.run("director", *policy.split())
+    host.director.ip(f"xfrm policy add dir out dst {address} tmpl dst {address} proto esp mode transport")
     host.refresh()
     require_support(not host.request(source=(CLIENT[4], 0)))
-    host.run("director", "ip", "xfrm", "policy", "flush")
+    host.director.ip("xfrm policy flush")
     host.refresh()
     assert host.serves(source=(CLIENT[4], 0))
 
 
-def vpn_to_servers(host: Host) -> None:
-    host.serve("10.99.0.2")
-    host.vpn("server", "10.99.0.1", "10.99.0.2")
-    host.run("server", "ip", "route", "replace", "default", "via", "10.99.0.1", "dev", TUN)
+def vpn_to_servers(host: HostSetup) -> None:
+    host.serve(VPN_PEER)
+    host.vpn("server")
+    host.server.ip(f"route replace default via {VPN_DIRECTOR}")
     assert host.serves()
 
 
-def vpn_to_clients(host: Host) -> None:
-    host.vpn("client", "10.99.0.1", "10.99.0.2")
-    host.run("client", "ip", "route", "replace", f"{VIRTUAL[4]}/32", "via", "10.99.0.1", "dev", TUN)
+def vpn_to_clients(host: HostSetup) -> None:
+    host.vpn("client")
+    host.route_vip_via(VPN_DIRECTOR)
     host.serve()
     assert host.serves()
 
 
-def vlan(host: Host) -> None:
-    for namespace, name, address in (("client", "br0", "10.50.0.2"), ("director", "veth10", "10.50.0.1")):
-        with host.topology.inside(namespace), netlink() as ip:
-            try:
-                ip.link("add", ifname="tagged", kind="vlan", vlan_id=5, link=index_of(ip, name))
-            except NetlinkError:
-                pytest.skip("this kernel does not support VLANs")
-            ip.addr("add", index=index_of(ip, "tagged"), address=address, prefixlen=24)
-            bring_up(ip, "tagged")
-    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.50.0.1".split())
+def vlan(host: HostSetup) -> None:
+    host.require_interface_type("vlan")
+    for end, link, address in ((host.client, "br0", "10.50.0.2"), (host.director, "veth10", "10.50.0.1")):
+        end.ip(f"link add link {link} name tagged up type vlan id 5", f"address add {address}/24 dev tagged")
+    host.route_vip_via("10.50.0.1")
     host.refresh()
     host.serve()
     assert host.serves()
 
 
-def bond(host: Host) -> None:
+def bond(host: HostSetup) -> None:
     host.require_interface_type("bond")
-    host.topology.add_veth("client", "veth03", "director", "spare")
-    host.run("client", "ip", "link", "set", "veth03", "master", "br0")
+    host.client.add_veth("veth03", host.director, "spare")
+    host.client.ip("link set veth03 master br0")
     host.shell(
         "director",
         f"""ip link add bond0 type bond mode active-backup miimon 50
@@ -649,22 +620,22 @@ def bond(host: Host) -> None:
     )
     with host.connection() as (client, server):
         assert transfers_intact(client, server)
-        host.run("client", "ip", "link", "set", "veth01", "down")
+        host.client.ip("link set veth01 down")
         assert transfers_intact(server, client)
 
 
-def vxlan(host: Host) -> None:
+def vxlan(host: HostSetup) -> None:
     host.require_interface_type("vxlan")
     for namespace, number, peer in (("director", 1, SERVER[4]), ("server", 2, DIRECTOR[4])):
         overlay = f"ip link add overlay up mtu 1450 type vxlan id 7 remote {peer} dstport 4789"
         host.shell(namespace, f"{overlay}; ip address add 10.96.0.{number}/24 dev overlay")
-    host.run("server", "ip", "route", "add", f"{CLIENT[4]}/32", "via", "10.96.0.1")
+    host.server.ip(f"route add {CLIENT[4]}/32 via 10.96.0.1")
     with host.connection("10.96.0.2") as (client, server):
         assert transfers_intact(client, server)
         assert transfers_intact(server, client)
 
 
-def vrf(host: Host, *members: str) -> None:
+def vrf(host: HostSetup, *members: str) -> None:
     host.require_interface_type("vrf")
     host.serve()
     assert host.serves()
@@ -676,15 +647,15 @@ def vrf(host: Host, *members: str) -> None:
     require_support(host.serves())
 
 
-def priority_tags(host: Host) -> None:
+def priority_tags(host: HostSetup) -> None:
     """Send a datagram in a frame tagged with VLAN 0. The reply is untagged."""
     host.serve(key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT)))
     client, server = (host.socket(namespace, socket.SOCK_DGRAM) for namespace in ("client", "server"))
     server.bind(("", PORT))
     client.bind((CLIENT[4], 0))
-    with host.topology.inside("director"), netlink() as ip:
+    with host.director.inside(), netlink() as ip:
         address = ip.get_links(index_of(ip, "veth10"))[0].get("address")
-    with host.topology.inside("client"), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
+    with host.client.inside(), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
         wire.bind(("br0", 0))
         packet = IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=client.getsockname()[1], dport=PORT) / b"tagged"
         wire.send(bytes(Ether(dst=address, src="02:00:00:00:00:77") / Dot1Q(vlan=0, prio=5) / packet))
@@ -693,36 +664,34 @@ def priority_tags(host: Host) -> None:
     assert client.recvfrom(99) == (b"tagged", (VIRTUAL[4], PORT))
 
 
-def bridge(host: Host) -> None:
-    with host.topology.inside("director"), netlink() as ip:
-        ip.link("add", ifname="br1", kind="bridge")
-        ip.addr("del", index=index_of(ip, "veth10"), address=GATEWAY[4], prefixlen=24)
-        ip.link("set", index=index_of(ip, "veth10"), master=index_of(ip, "br1"))
-        ip.addr("add", index=index_of(ip, "br1"), address=GATEWAY[4], prefixlen=24)
-        bring_up(ip, "br1")
-        await_carrier(ip, "br1")
+def bridge(host: HostSetup) -> None:
+    host.director.ip(
+        "link add br1 type bridge",
+        f"address delete {GATEWAY[4]}/24 dev veth10",
+        "link set veth10 master br1",
+        f"address add {GATEWAY[4]}/24 dev br1",
+        "link set br1 up",
+    )
+    host.director.wait_for_carrier("br1")
     host.refresh()
     host.serve()
     assert host.serves()
 
 
-def macvlan(host: Host) -> None:
-    host.run("director", "ip", "link", "add", "link", "veth10", "name", "vrrp.1", "type", "macvlan", "mode", "private")
-    host.run("director", "ip", "addr", "add", "10.0.0.77/24", "dev", "vrrp.1")
-    host.run("director", "ip", "link", "set", "vrrp.1", "up")
+def macvlan(host: HostSetup) -> None:
+    host.director.ip("link add link veth10 name vrrp.1 up type macvlan mode private", "address add 10.0.0.77/24 dev vrrp.1")
     host.refresh()
-    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.0.0.77".split())
-    for name in ("all", "veth10"):
-        host.topology.sysctl("director", f"ipv4/conf/{name}/arp_ignore", 1)
+    host.route_vip_via("10.0.0.77")
+    host.director.set_sysctls({f"ipv4/conf/{name}/arp_ignore": 1 for name in ("all", "veth10")})
     host.serve()
     assert host.serves()
 
 
-def other_programs(host: Host) -> None:
+def other_programs(host: HostSetup) -> None:
     """Another agent's TC program was attached first. It returns TC_ACT_OK for every packet, which ends the chain."""
-    program = passing_program()
+    program = load_classifier(ACCEPT_ALL)
     try:
-        with host.topology.inside("director"):
+        with host.director.inside():
             link = syscall.link_create(program, socket.if_nametoindex("veth10"), 46)
     except OSError:
         pytest.skip("TCX requires Linux 6.6")
@@ -733,17 +702,12 @@ def other_programs(host: Host) -> None:
     os.close(link)
 
 
-def passing_program() -> int:
-    """``return TC_ACT_OK``."""
-    return load_classifier(bytes.fromhex("b700000000000000 9500000000000000"))
-
-
-def local_client(host: Host) -> None:
+def local_client(host: HostSetup) -> None:
     host.serve()
     assert host.serves(namespace="director")
 
 
-def local_client_with_dr(host: Host) -> None:
+def local_client_with_dr(host: HostSetup) -> None:
     """The client's source address is the VIP, so the server replies to itself."""
     host.topology.add_vip_to_server()
     host.serve(forwarding=Forwarding.DR)
@@ -751,7 +715,7 @@ def local_client_with_dr(host: Host) -> None:
     require_support(host.serves(namespace="director"))
 
 
-def local_udp_server(host: Host) -> None:
+def local_udp_server(host: HostSetup) -> None:
     client, server = (host.socket(namespace, socket.SOCK_DGRAM) for namespace in ("client", "director"))
     server.bind((DIRECTOR[4], 9000))
     host.serve(DIRECTOR[4], key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT)), server_port=9000)
@@ -761,46 +725,46 @@ def local_udp_server(host: Host) -> None:
     assert client.recv(99) == b"request"
 
 
-def local_server(host: Host) -> None:
+def local_server(host: HostSetup) -> None:
     host.listen("director", 9000, DIRECTOR[4])
     host.serve(DIRECTOR[4], server_port=9000)
     assert host.serves()
     assert host.request() == "director"
 
 
-def local_server_secondary(host: Host) -> None:
-    host.topology.address("director", "veth12", "172.16.0.20", 24)
+def local_server_secondary(host: HostSetup) -> None:
+    add_addresses(host.director, "veth12", "172.16.0.20/24")
     host.listen("director", 9000, "172.16.0.20")
     host.serve("172.16.0.20", server_port=9000)
     assert host.serves()
 
 
-def local_server_ipv6(host: Host) -> None:
+def local_server_ipv6(host: HostSetup) -> None:
     """The VRRP process is listening for address conflicts on the VIP."""
     listener, client = (host.socket(namespace, family=6) for namespace in ("director", "client"))
     listener.bind((DIRECTOR[6], 9000))
     listener.listen()
     host.serve(DIRECTOR[6], key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[6], PORT)), server_port=9000)
-    with host.topology.inside("director"), contextlib.closing(ClaimListener(ipv6=True)) as claims:
+    with host.director.inside(), contextlib.closing(ClaimListener(ipv6=True)) as claims:
         claims.listen_for({VIRTUAL[6]})
         client.connect((VIRTUAL[6], PORT))
         listener.accept()[0].close()
 
 
-def local_server_with_packet_socket(host: Host, ethertype: int) -> None:
+def local_server_with_packet_socket(host: HostSetup, ethertype: int) -> None:
     host.listen("director", 9000, DIRECTOR[4])
     host.serve(DIRECTOR[4], server_port=9000)
-    with host.topology.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as listener:
+    with host.director.inside(), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as listener:
         listener.bind(("veth10", ethertype))
         assert host.serves()
 
 
-def local_server_syn_cookies(host: Host) -> None:
-    host.topology.sysctl("director", "ipv4/tcp_syncookies", 2)
+def local_server_syn_cookies(host: HostSetup) -> None:
+    host.director.set_sysctls({"ipv4/tcp_syncookies": 2})
     local_server(host)
 
 
-def shared_ports(host: Host) -> None:
+def shared_ports(host: HostSetup) -> None:
     for port in (PORT, PORT + 1):
         host.serve(port=port)
         assert host.serves(port)
@@ -808,25 +772,22 @@ def shared_ports(host: Host) -> None:
         assert [host.request(port, ("", source)) for port in (PORT, PORT + 1)] == ["server"] * 2
 
 
-def small_server_mtu(host: Host) -> None:
-    for namespace, name in (("director", "veth12"), ("server", "veth21")):
-        host.run(namespace, "ip", "link", "set", name, "mtu", "1280")
+def small_server_mtu(host: HostSetup) -> None:
+    host.director.ip("link set veth12 mtu 1280")
+    host.server.ip("link set veth21 mtu 1280")
     host.serve()
     assert host.serves()
 
 
-def small_client_mtu(host: Host) -> None:
+def small_client_mtu(host: HostSetup) -> None:
     """The client announces an MSS for an MTU of 1500, so the server must receive an ICMP error."""
     host.shell("director", "ip link set veth10 mtu 1400")
     with host.connection() as (client, server):
         assert transfers_intact(server, client)
-        with host.topology.inside("server"):
-            assert not host.forwards_packets or "mtu 1400" in subprocess.check_output(
-                ["ip", "route", "get", CLIENT[4]], text=True
-            )
+        assert not host.forwards_packets or "mtu 1400" in host.server.ip(f"route get {CLIENT[4]}")
 
 
-def passive_ftp(host: Host) -> None:
+def passive_ftp(host: HostSetup) -> None:
     host.topology.add_vip_to_server()
     for port in (FTP, DATA_PORT):
         host.listen("server", port)
@@ -835,7 +796,7 @@ def passive_ftp(host: Host) -> None:
     require_support(host.request(DATA_PORT) == "server")
 
 
-HOSTS: Final[dict[str, Callable[[Host], None]]] = {
+HOSTS: Final[dict[str, Callable[[HostSetup], None]]] = {
     "input-ban": lambda host: banned(host, "input"),
     "prerouting-ban": lambda host: banned(host, "prerouting"),
     "allow-list": allow_list,
@@ -875,7 +836,7 @@ HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "docker": docker,
     "tc-egress": tc_egress,
 }
-FULL_SUITE_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
+FULL_SUITE_HOSTS: Final[dict[str, Callable[[HostSetup], None]]] = {
     "queue-holds": queue_holds,
     "queue-dies": queue_program_exits,
     "reject": reject,
@@ -906,7 +867,7 @@ class HostSuite:
     @pytest.mark.parametrize(
         "feature", [pytest.param(row, id=row.key, marks=[pytest.mark.full] * (row.key in FULL_SUITE_HOSTS)) for row in FEATURES]
     )
-    def test_host_feature_support_matches_the_compatibility_table(self, host: Host, feature: Feature) -> None:
+    def test_host_feature_support_matches_the_compatibility_table(self, host: HostSetup, feature: Feature) -> None:
         build = (HOSTS | FULL_SUITE_HOSTS)[feature.key]
         unsupported = getattr(feature, self.plane) is Support.UNSUPPORTED or (
             self.plane == "ebpf" and feature.filters and netfilter_unavailable_reason()

@@ -14,7 +14,7 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServiceEntry
 from relevo.planes.ipvs.nat.nat_support import NatOwner
 from relevo.planes.ipvs.plane import IpvsPlane
-from tests.conformance.ending import FULLNAT, NAT, EndingRig, Session, is_reset
+from tests.conformance.ending import FULLNAT, NAT, Session, is_reset
 from tests.conformance.ipvs_director import IpvsDirector
 from tests.conformance.selftest import (
     CLIENT,
@@ -24,14 +24,14 @@ from tests.conformance.selftest import (
     REPLY_S,
     SERVER,
     VIRTUAL,
-    Topology,
+    SelftestNetwork,
 )
 from tests.conftest import program
 
 
-def new_director(topology: Topology) -> IpvsDirector:
+def new_director(topology: SelftestNetwork) -> IpvsDirector:
     plane = IpvsPlane(owner=NatOwner(1, frozenset((4, 6))))
-    with topology.inside("director"):
+    with topology.director.inside():
         plane.prepare((0, 0))
     return IpvsDirector(plane, topology)
 
@@ -45,11 +45,6 @@ def sources_of(rig, service, count=1):
 
 class IpvsNatSuite:
     """Base class. A subclass provides the fixture ``director``."""
-
-    @pytest.fixture
-    def rig(self, topology, director):
-        with EndingRig(topology, director) as rig:
-            yield rig
 
     @pytest.mark.parametrize("family", [4, 6])
     def test_each_server_sees_the_source_that_its_settings_require(self, rig, family):
@@ -98,14 +93,14 @@ class IpvsNatSuite:
         new.observe()
         session.server.sendall(b"y")
         assert session.client.recv(1) == b"y"
-        rig.topology.hosts["director"].ip(f"address add {VIRTUAL[4]} dev lo")
+        rig.topology.director.ip(f"address add {VIRTUAL[4]} dev lo")
         new.apply(AddService(ServiceEntry(key=service.key)), AddServer(service.key, service.entry))
         assert session.works()
 
     def test_both_ends_are_reset_for_a_client_on_a_backup(self, rig):
         rig.use(FULLNAT)
         plane, vip = rig.director.plane, VIRTUAL[4]
-        rig.topology.hosts["director"].ip(f"address del {vip}/32 dev lo", f"route add {vip} via {CLIENT[4]}")
+        rig.topology.director.ip(f"address del {vip}/32 dev lo", f"route add {vip} via {CLIENT[4]}")
         rig.director._run(lambda: plane.set_local(frozenset(), frozenset([vip])))
         service = rig.add_service()
         rig.director.configure(service.key)
@@ -122,7 +117,7 @@ class IpvsNatSuite:
         rig.use(FULLNAT)
         service = rig.add_service()
         rule = f"-t mangle -A PREROUTING -d {VIRTUAL[4]} -j MARK --set-mark 7"
-        rig.topology.hosts["director"].shell(f"{program('iptables-legacy')} -w {rule}")
+        rig.topology.director.shell(f"{program('iptables-legacy')} -w {rule}")
         key = ServiceKey.of_mark(7, ipv6=False)
         rig.director.apply(DeleteService(service.key), AddService(ServiceEntry(key=key)), AddServer(key, service.entry))
         assert sources_of(rig, service) == [DIRECTOR[4]]
@@ -150,9 +145,9 @@ class IpvsNatSuite:
     @pytest.mark.parametrize("method", [NAT, FULLNAT])
     def test_client_on_a_backup_reaches_the_local_and_the_remote_server(self, rig, method, family):
         rig.use(method, family)
-        node, vip = rig.topology.hosts["director"], VIRTUAL[family]
+        node, vip = rig.topology.director, VIRTUAL[family]
         node.ip(f"address del {vip}/{32 if family == 4 else 128} dev lo", f"route add {vip} via {CLIENT[family]}")
-        master = rig.topology.hosts["client"]
+        master = rig.topology.client
         master.ip(f"route del {vip}", f"address add {vip} dev lo")
         listener, client = rig._socket("client"), rig._socket("director")
         listener.bind(("", PORT))

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from itertools import count, cycle
 from typing import ClassVar
 
-from relevo.model import Endpoint, ServiceKey, Sysctl
+from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
 from relevo.planes.interface import Plane
-from tests.blocking_plane import BlockingPlane
-from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature
-from tests.ebpf.rig import PORT, VIRTUAL, Network, Servers, socket_type
+from relevo.planes.refusals import Kind
+from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Adapter, Link
+from tests.ebpf.rig import PORT, VIRTUAL, DirectorNetwork, Servers, socket_type
 from tests.unit.planes.proxy.harness import read_line
 
 
@@ -27,6 +26,7 @@ class SocketLink:
             sock.connect((key.endpoint.address, key.endpoint.port))
             greeting = self._exchange() if key.protocol is UDP else read_line(sock)
             self.server = greeting.split()[0].decode()
+            self._received = len(greeting)
         except ConnectionRefusedError:
             self.server = REFUSED
         except ConnectionResetError:
@@ -42,14 +42,15 @@ class SocketLink:
     def half_close(self) -> None:
         self.socket.shutdown(socket.SHUT_WR)
 
-    def echo(self, size: int) -> None:
-        """Send ``size`` bytes and read the echo."""
+    def echo(self, size: int) -> int:
         sender = threading.Thread(target=self.socket.sendall, args=(bytes(size),))
         sender.start()
         remaining = size
         while remaining:
             remaining -= len(self.socket.recv(1 << 16))
         sender.join()
+        self._received += size
+        return self._received
 
 
 class PacketLink(SocketLink):
@@ -76,20 +77,18 @@ class PacketLink(SocketLink):
         self._adapter.remove_connections(self.local)
 
 
-class PacketAdapter(BlockingPlane):
+class PacketAdapter(Adapter):
     """Adapter with real time and real packets. A subclass implements removing connections."""
 
-    transfers_data = True
     counts_headers = True
     no_server_result = REFUSED
-    any_port_error = "wildcard-port services require persistence"
-    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
+    any_port_refusal = Kind.NOT_PERSISTENT
     _ports: ClassVar[Iterator[int]] = count(1001)
     """Each port is used once, because the kernel keeps a deleted server and would restore it with its counters."""
     client_ports: ClassVar[Iterator[int]] = cycle(range(10_000, 32_000))
     """Ports are reused as late as possible: a server may still have an old connection from a port and reply on that one."""
 
-    def __init__(self, network: Network, plane: Plane, servers: Servers) -> None:
+    def __init__(self, network: DirectorNetwork, plane: Plane, servers: Servers) -> None:
         super().__init__(plane, network)
         self.servers = servers
         self.links: list[PacketLink] = []
@@ -100,12 +99,6 @@ class PacketAdapter(BlockingPlane):
     def endpoint(self, name: str, protocol: Transport = TCP) -> Endpoint:
         return Endpoint(self.servers.addresses[name], PORT)
 
-    def client(self, network: int, host: int) -> str:
-        return f"10.7.{network}.{host}"
-
-    def set_sysctls(self, *wanted: Sysctl) -> None:
-        assert self._run(lambda: self.plane.set_sysctls(wanted)) == []
-
     def remove_connections(self, client: Endpoint) -> None:
         """Remove a client's connections from the data plane, and wait until they are gone."""
         raise NotImplementedError
@@ -114,14 +107,3 @@ class PacketAdapter(BlockingPlane):
         link = PacketLink(self, key, client)
         self.links.append(link)
         return link
-
-    def send_many(self, link: Link, size: int) -> int:
-        assert isinstance(link, PacketLink)
-        link.echo(size)
-        return size
-
-    def elapse(self, seconds: float) -> None:
-        time.sleep(seconds)
-
-    def wait_for_counters(self) -> None:
-        """Do nothing: the counters are exact."""

@@ -18,7 +18,8 @@ from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.interface import Refused
-from tests.ebpf.rig import Hosts
+from tests.ebpf.rig import ADDRESS_FAMILY, add_addresses
+from tests.support.network import NO_ARP_FOR_LOOPBACK, Host, Network
 from tests.support.socket_thread import socket_thread
 
 PORT = 8080
@@ -29,67 +30,58 @@ GATEWAY = {4: "10.0.0.1", 6: "fd00:a::1"}
 DIRECTOR = {4: "172.16.0.1", 6: "fd00:b::1"}
 SERVER = {4: "172.16.0.2", 6: "fd00:b::2"}
 SIDE = {4: "10.0.0.3", 6: "fd00:a::3"}
-PREFIX_LENGTH = {4: 24, 6: 64}
-ADDRESS_FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
 NO_REPLY_S = 1.5
 REPLY_S = 30.0
 """An emulated host that shares its CPU may lose a packet during neighbour resolution; TCP retransmits it."""
 
 
-class Topology(Hosts):
+def add_routes(host: Host, destinations: dict[int, str], gateways: dict[int, str]) -> None:
+    """Each test has its own network, so this avoids ip(8), which starts slowly in User-Mode Linux."""
+    with host.inside(), netlink() as ip:
+        for version, family in ADDRESS_FAMILY.items():
+            ip.route("add", dst=destinations[version], gateway=gateways[version], family=family)
+
+
+class SelftestNetwork(Network):
     """The namespaces ``client``, ``director`` and ``server``, with IPv4 and IPv6 addresses and the scenarios' sysctls."""
 
     def __init__(self) -> None:
-        super().__init__("client", "director", "server")
-        self.add_veth("client", "veth01", "director", "veth10")
-        self.add_veth("client", "veth02", "server", "veth20")
-        self.add_veth("director", "veth12", "server", "veth21")
-        with self.inside("client"), netlink() as ip:
+        super().__init__()
+        self.client, self.director, self.server = map(self.add_host, ("client", "director", "server"))
+        self.client.add_veth("veth01", self.director, "veth10")
+        self.client.add_veth("veth02", self.server, "veth20")
+        self.director.add_veth("veth12", self.server, "veth21")
+        with self.client.inside(), netlink() as ip:
             ip.link("add", ifname="br0", kind="bridge")
             for port in ("veth01", "veth02"):
                 ip.link("set", index=index_of(ip, port), master=index_of(ip, "br0"))
             bring_up(ip, "br0")
             await_carrier(ip, "br0")
-        for namespace, interface, addresses in (
-            ("client", "br0", CLIENT),
-            ("director", "veth10", GATEWAY),
-            ("director", "veth12", DIRECTOR),
-            ("server", "veth21", SERVER),
-            ("server", "veth20", SIDE),
+        for host, interface, addresses in (
+            (self.client, "br0", CLIENT),
+            (self.director, "veth10", GATEWAY),
+            (self.director, "veth12", DIRECTOR),
+            (self.server, "veth21", SERVER),
+            (self.server, "veth20", SIDE),
         ):
-            for family, address in addresses.items():
-                self.address(namespace, interface, address, PREFIX_LENGTH[family])
-        for family, address in VIRTUAL.items():
-            self.address("director", "lo", address, 32 if family == 4 else 128)
-            self.route("client", address, GATEWAY[family])
-
-    def route(self, namespace: str, destination: str, gateway: str) -> None:
-        with self.inside(namespace), netlink() as ip:
-            ip.route("add", dst=destination, gateway=gateway, family=10 if ":" in gateway else 2)
-
-    def sysctl(self, namespace: str, name: str, value: int) -> None:
-        self.hosts[namespace].set_sysctls({name: value})
+            add_addresses(host, interface, f"{addresses[4]}/24", f"{addresses[6]}/64")
+        add_addresses(self.director, "lo", *VIRTUAL.values())
+        add_routes(self.client, VIRTUAL, GATEWAY)
 
     def set_forwarding(self, on: int) -> None:
         """Turn IPv4 and IPv6 forwarding on or off on the director."""
-        self.sysctl("director", "ipv4/ip_forward", on)
-        self.sysctl("director", "ipv6/conf/all/forwarding", on)
+        self.director.set_sysctls({"ipv4/ip_forward": on, "ipv6/conf/all/forwarding": on})
 
     def add_vip_to_server(self) -> None:
         """Add the VIP to the server, which does not answer ARP requests for it on the LAN."""
-        for name, value in (("arp_ignore", 1), ("arp_announce", 2), ("rp_filter", 0)):
-            self.sysctl("server", f"ipv4/conf/all/{name}", value)
-        for interface in ("veth20", "veth21"):
-            self.sysctl("server", f"ipv4/conf/{interface}/rp_filter", 0)
-        for family, address in VIRTUAL.items():
-            self.address("server", "lo", address, 32 if family == 4 else 128)
+        self.server.set_sysctls(NO_ARP_FOR_LOOPBACK)
+        add_addresses(self.server, "lo", *VIRTUAL.values())
 
     def route_replies_via_director(self) -> None:
         """Make the director the server's only route to the client."""
-        with self.inside("server"), netlink() as ip:
+        with self.server.inside(), netlink() as ip:
             ip.link("del", index=index_of(ip, "veth20"))
-        for family in VIRTUAL:
-            self.route("server", "default" if family == 4 else "::/0", DIRECTOR[family])
+        add_routes(self.server, {4: "default", 6: "::/0"}, DIRECTOR)
 
     @contextlib.contextmanager
     def decapsulating(self) -> Iterator[None]:
@@ -113,11 +105,7 @@ class Topology(Hosts):
 
         Raise ``TimeoutError`` if no connection is established within ``limit_s``.
         """
-        with self.inside("server"):
-            listener = socket.socket(ADDRESS_FAMILY[family])
-        with self.inside("client"):
-            client = socket.socket(ADDRESS_FAMILY[family])
-        with listener, client:
+        with self.server.socket(ADDRESS_FAMILY[family]) as listener, self.client.socket(ADDRESS_FAMILY[family]) as client:
             listener.bind(("::" if family == 6 else "0.0.0.0", PORT))
             listener.listen()
             listener.settimeout(REPLY_S)
@@ -145,7 +133,9 @@ class SelftestSuite:
 
     @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
     @pytest.mark.parametrize("forwarding", [0, 1], ids=["without-forwarding", "forwarding"])
-    def test_direct_routing(self, topology: Topology, apply: Callable[..., list[Refused]], family: int, forwarding: int) -> None:
+    def test_direct_routing(
+        self, topology: SelftestNetwork, apply: Callable[..., list[Refused]], family: int, forwarding: int
+    ) -> None:
         topology.set_forwarding(forwarding)
         topology.add_vip_to_server()
         self.serve(apply, family, Forwarding.DR)
@@ -153,7 +143,7 @@ class SelftestSuite:
 
     @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
     @pytest.mark.parametrize("forwarding", [0, 1], ids=["without-forwarding", "forwarding"])
-    def test_nat(self, topology: Topology, apply: Callable[..., list[Refused]], family: int, forwarding: int) -> None:
+    def test_nat(self, topology: SelftestNetwork, apply: Callable[..., list[Refused]], family: int, forwarding: int) -> None:
         topology.set_forwarding(forwarding)
         topology.route_replies_via_director()
         self.serve(apply, family, Forwarding.NAT)
@@ -164,7 +154,7 @@ class SelftestSuite:
         assert topology.send(family) == DATA
 
     @pytest.mark.parametrize("forwarding", [0, 1], ids=["without-forwarding", "forwarding"])
-    def test_tunnel(self, topology: Topology, apply: Callable[..., list[Refused]], forwarding: int) -> None:
+    def test_tunnel(self, topology: SelftestNetwork, apply: Callable[..., list[Refused]], forwarding: int) -> None:
         topology.set_forwarding(forwarding)
         topology.add_vip_to_server()
         self.serve(apply, 4, Forwarding.TUN)

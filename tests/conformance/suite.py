@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import random
 import time
+from collections.abc import Mapping
 from itertools import count, islice
 from typing import Protocol
 
@@ -21,7 +22,6 @@ from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import (
     AddServer,
     AddService,
-    Connection,
     DeleteServer,
     DeleteService,
     Desired,
@@ -29,7 +29,6 @@ from relevo.model.service_table import (
     EditService,
     Flow,
     Operation,
-    RetainedServers,
     ServerEntry,
     ServerState,
     ServiceEntry,
@@ -41,6 +40,8 @@ from relevo.model.services import PersistenceGroup
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.table.operations import reconcile
 from relevo.planes.interface import Refused
+from relevo.planes.refusals import Kind
+from tests.blocking_plane import BlockingPlane
 from tests.support.waiting import wait_until
 
 TCP, UDP = Transport.TCP, Transport.UDP
@@ -63,6 +64,9 @@ class Link(Protocol):
     def was_reset(self) -> bool:
         """Whether the peer has reset the connection."""
 
+    def echo(self, size: int) -> int:
+        """Send ``size`` bytes and read the echo; return the bytes that the server has sent on this connection."""
+
     def half_close(self) -> None:
         """Half-close the connection. The server may continue to send."""
 
@@ -81,16 +85,19 @@ class OptionalFeature(enum.Enum):
     GROUPS = "persistence across the members of a group"
 
 
-class Adapter(Protocol):
-    """The interface through which the suite controls a data plane. The servers A, B, C … already exist."""
+class Adapter(BlockingPlane):
+    """The interface through which the suite controls a data plane. The servers A, B, C … already exist.
 
-    transfers_data: bool
-    counts_headers: bool
+    The defaults are those of the proxy.
+    """
+
+    transfers_data = True
+    counts_headers = False
     """Whether packet headers are included in byte counts, as in IPVS."""
-    no_server_result: str
+    no_server_result = RESET
     """The result for a client when no server of the service is available: ``REFUSED`` or ``RESET``."""
-    any_port_error: str
-    unsupported: dict[OptionalFeature, str]
+    any_port_refusal = Kind.NO_ANY_PORT
+    unsupported: Mapping[OptionalFeature, str] = {}
     """The features that this data plane does not support, each with the reason."""
 
     def key(self, protocol: Transport = TCP) -> ServiceKey:
@@ -101,30 +108,18 @@ class Adapter(Protocol):
 
     def client(self, network: int, host: int) -> str:
         """Return a client address. Addresses with the same ``network`` are in the same /24."""
-
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        """Apply operations to the data plane."""
-
-    def observe(self) -> list[ServiceState]:
-        """Return the table of the data plane."""
-
-    def connections(self) -> list[Connection]:
-        """Return the connections of the data plane."""
-
-    def trace(self, flow: Flow) -> Trace:
-        """Return the data plane's prediction for a connection that does not exist yet."""
+        return f"10.7.{network}.{host}"
 
     def set_sysctls(self, *wanted: Sysctl) -> None:
-        """Set these sysctls and reset all others."""
+        """Set these sysctls and reset all others. A user-space data plane has none, and always drains its servers."""
+        assert self._run(lambda: self.plane.set_sysctls(wanted)) == []
 
     def connect(self, key: ServiceKey, client: str) -> Link:
         """Connect, and wait until a server has answered or the connection has failed."""
 
-    def send_many(self, link: Link, size: int) -> int:
-        """Send ``size`` bytes and read the echo; return the bytes that the server sent on this connection."""
-
     def elapse(self, seconds: float) -> None:
         """Wait, or advance the clock of the data plane."""
+        time.sleep(seconds)
 
     def wait_for_counters(self) -> None:
         """Wait until the counters are up to date."""
@@ -601,7 +596,7 @@ class PlaneSuite:
             pytest.skip("this data plane does not transfer data")
         key = self.add_service(plane, "AB")
         links = self.open(plane, key, 2)
-        sent_back = plane.send_many(links[0], 300_000)
+        sent_back = links[0].echo(300_000)
         plane.wait_for_counters()
         time.sleep(0.1)  # the last acknowledgement is delayed
         seen = self.service(plane, key)  # a single observation, so that the counters are consistent
@@ -755,31 +750,31 @@ class PlaneSuite:
 
     # -- refused operations ------------------------------------------------------------------------------------
 
-    def rejections(self, refused: list[Refused]) -> list[tuple[Operation, str]]:
-        return [(each.operation, str(each.reason)) for each in refused]
+    def rejections(self, refused: list[Refused]) -> list[tuple[Operation, Kind]]:
+        return [(each.operation, each.reason.kind) for each in refused]
 
     def test_sctp_service_is_added_or_rejected_with_a_reason(self, plane: Adapter) -> None:
         key = ServiceKey(Transport.SCTP, plane.key().endpoint)
         refused = [reason for _, reason in self.rejections(plane.apply(AddService(ServiceEntry(key=key))))]
         exists = key in [state.service.key for state in plane.observe()]
-        assert (refused, exists) in (([], True), (["SCTP services require the ipvs data plane"], False))
+        assert (refused, exists) in (([], True), ([Kind.NO_SCTP], False))
 
     def test_invalid_operations_are_rejected_with_a_reason_and_the_rest_applied(self, plane: Adapter) -> None:
         key, absent = self.add_service(plane, "A"), plane.key()
         existing, missing = ServerEntry(endpoint=plane.endpoint("A")), ServerEntry(endpoint=plane.endpoint("B"))
         before = self.service(plane, key)
         any_port = ServiceEntry(key=ServiceKey(TCP, Endpoint(key.endpoint.address, 0)))
-        invalid: list[tuple[Operation, str]] = [
-            (AddService(ServiceEntry(key=key)), "service already exists"),
-            (EditService(ServiceEntry(key=absent)), "no such service"),
-            (DeleteService(absent), "no such service"),
-            (AddServer(key, existing), "destination already exists"),
-            (AddServer(absent, existing), "service not defined"),
-            (EditServer(key, missing), "no such destination"),
-            (EditServer(absent, existing), "no such destination"),
-            (DeleteServer(key, missing.endpoint), "no such destination"),
-            (DeleteServer(absent, existing.endpoint), "no such destination"),
-            (AddService(any_port), plane.any_port_error),
+        invalid: list[tuple[Operation, Kind]] = [
+            (AddService(ServiceEntry(key=key)), Kind.SERVICE_EXISTS),
+            (EditService(ServiceEntry(key=absent)), Kind.NO_SERVICE),
+            (DeleteService(absent), Kind.NO_SERVICE),
+            (AddServer(key, existing), Kind.DESTINATION_EXISTS),
+            (AddServer(absent, existing), Kind.UNDEFINED_SERVICE),
+            (EditServer(key, missing), Kind.NO_DESTINATION),
+            (EditServer(absent, existing), Kind.NO_DESTINATION),
+            (DeleteServer(key, missing.endpoint), Kind.NO_DESTINATION),
+            (DeleteServer(absent, existing.endpoint), Kind.NO_DESTINATION),
+            (AddService(any_port), plane.any_port_refusal),
         ]
         assert self.rejections(plane.apply(*(operation for operation, _ in invalid))) == invalid
         assert self.service(plane, key) == before

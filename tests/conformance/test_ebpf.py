@@ -21,9 +21,9 @@ from tests.conformance.ebpf_director import Director, director, host, loaded_pro
 from tests.conformance.ending import KernelEndingSuite
 from tests.conformance.host_setups import HostSuite
 from tests.conformance.packet_links import PacketAdapter
-from tests.conformance.selftest import DATA, SelftestSuite, Topology
+from tests.conformance.selftest import DATA, SelftestNetwork, SelftestSuite
 from tests.conformance.suite import PlaneSuite
-from tests.ebpf.rig import Network, Plane, Servers, running
+from tests.ebpf.rig import DirectorNetwork, Plane, Servers, running
 from tests.support.waiting import wait_until
 
 __all__ = ["director", "host", "loaded_programs"]
@@ -39,7 +39,7 @@ class EbpfAdapter(PacketAdapter):
 
 
 @pytest.fixture(scope="module")
-def loaded(network: Network) -> Iterator[Plane]:
+def loaded(network: DirectorNetwork) -> Iterator[Plane]:
     with running(network, "conformance") as plane:
         yield plane
 
@@ -48,7 +48,7 @@ class TestEbpfPlane(PlaneSuite):
     """The suite with packets that the kernel's network stack generates."""
 
     @pytest.fixture
-    def plane(self, network: Network, loaded: Plane, servers: Servers) -> Iterator[EbpfAdapter]:
+    def plane(self, network: DirectorNetwork, loaded: Plane, servers: Servers) -> Iterator[EbpfAdapter]:
         adapter = EbpfAdapter(network, loaded.plane, servers)
         yield adapter
         for link in adapter.links:
@@ -100,7 +100,7 @@ class TestEbpfSelftest(SelftestSuite):
 
     @pytest.mark.parametrize("forwarding", [0, 1])
     def test_lo_forwarding_is_enabled_for_families_in_use_and_restored(
-        self, topology: Topology, director: Director, forwarding: int
+        self, topology: SelftestNetwork, director: Director, forwarding: int
     ) -> None:
         before = [str(forwarding)] * 2
         topology.set_forwarding(forwarding)
@@ -111,7 +111,7 @@ class TestEbpfSelftest(SelftestSuite):
         director._run(director.plane.remove)
         assert director.lo_forwarding() == before
 
-    def test_forwarding_turned_off_later_is_detected(self, topology: Topology, director: Director) -> None:
+    def test_forwarding_turned_off_later_is_detected(self, topology: SelftestNetwork, director: Director) -> None:
         topology.set_forwarding(1)
         topology.add_vip_to_server()
         self.serve(director.apply, 4, Forwarding.DR)
@@ -119,10 +119,12 @@ class TestEbpfSelftest(SelftestSuite):
         director.observe()  # as the daemon does every few seconds
         assert topology.send(4) == DATA
 
-    def test_ipv6_forwarding_is_not_enabled_if_it_would_delete_ra_routes(self, topology: Topology, director: Director) -> None:
+    def test_ipv6_forwarding_is_not_enabled_if_it_would_delete_ra_routes(
+        self, topology: SelftestNetwork, director: Director
+    ) -> None:
         """The kernel deletes routes from router advertisements when any interface starts to forward IPv6."""
         topology.set_forwarding(0)
-        with topology.inside("director"):
+        with topology.director.inside():
             add_ra_route("veth10", "fd00:a::9")
         self.serve(director.apply, 6, Forwarding.NAT)
         (notice,) = director.events()
@@ -130,10 +132,10 @@ class TestEbpfSelftest(SelftestSuite):
         assert director.lo_forwarding() == ["0", "0"]
         director.observe()
         assert director.events() == [notice], "the problem must be reported for as long as it lasts"
-        topology.sysctl("director", "ipv6/conf/veth10/accept_ra", 2)
+        topology.director.set_sysctls({"ipv6/conf/veth10/accept_ra": 2})
         director.observe()
         assert director.lo_forwarding() == ["0", "1"]
-        with topology.inside("director"):
+        with topology.director.inside():
             assert "veth10" in [line.split()[-1] for line in Path("/proc/thread-self/net/ipv6_route").read_text().splitlines()]
             assert forwarding.interface_with_ra_route() == ""
 

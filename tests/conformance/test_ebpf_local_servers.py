@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
 from ipaddress import ip_address
 
 import pytest
@@ -15,7 +14,7 @@ from relevo.model.service_table import ConnectionFilter
 from relevo.planes.ebpf import attach
 from tests.conformance.ebpf_director import Director, director, host, loaded_programs
 from tests.conformance.ending import EndingRig
-from tests.conformance.host_setups import IPV4_FRAMES, TIMEOUT_S, TUN, Host, Socket, transfers_intact
+from tests.conformance.host_setups import IPV4_FRAMES, TIMEOUT_S, TUN, VPN_DIRECTOR, VPN_PEER, HostSetup, Socket, transfers_intact
 from tests.conformance.selftest import CLIENT, DIRECTOR, PORT, SERVER, VIRTUAL
 from tests.scale import sized
 from tests.support.waiting import wait_until
@@ -67,7 +66,7 @@ class Service:
         return source[0]
 
 
-def assert_serves(host: Host, address: str, source: str, *, container: bool = False) -> None:
+def assert_serves(host: HostSetup, address: str, source: str, *, container: bool = False) -> None:
     for number, forwarding in enumerate(METHODS):
         for protocol in KINDS:
             service = Service(host, protocol, address, forwarding, 9000 + 2 * number, container=container)
@@ -81,13 +80,15 @@ def assert_serves(host: Host, address: str, source: str, *, container: bool = Fa
     [(DIRECTOR[4], CLIENT[4]), (DIRECTOR[6], CLIENT[6]), (VIRTUAL[4], CLIENT[4]), ("127.0.0.1", VIRTUAL[4]), ("::1", VIRTUAL[6])],
 )
 @pytest.mark.parametrize("rule", [MASQUERADE, pytest.param("", marks=pytest.mark.full)], ids=["NAT rule", "no rule"])
-def test_process_serves_remote_and_local_clients(host: Host, director: Director, address: str, source: str, rule: str) -> None:
+def test_process_serves_remote_and_local_clients(
+    host: HostSetup, director: Director, address: str, source: str, rule: str
+) -> None:
     host.shell("director", rule)
     assert_serves(host, address, source)
     assert director.events() == []
 
 
-def test_container_behind_a_published_port_serves_clients(host: Host) -> None:
+def test_container_behind_a_published_port_serves_clients(host: HostSetup) -> None:
     host.shell(
         "director",
         f"""iptables -t nat -A PREROUTING ! -i veth12 -d {DIRECTOR[4]} -j DNAT --to {SERVER[4]}
@@ -98,8 +99,8 @@ def test_container_behind_a_published_port_serves_clients(host: Host) -> None:
     assert_serves(host, DIRECTOR[4], CLIENT[4], container=True)
 
 
-def test_client_in_a_container_reaches_the_proxy_of_a_published_port(host: Host) -> None:
-    host.topology.add_veth("client", "eth0", "director", "container")
+def test_client_in_a_container_reaches_the_proxy_of_a_published_port(host: HostSetup) -> None:
+    host.client.add_veth("eth0", host.director, "container")
     host.shell(
         "director",
         f"""ip link add docker0 up type bridge
@@ -114,7 +115,7 @@ def test_client_in_a_container_reaches_the_proxy_of_a_published_port(host: Host)
 
 
 @pytest.mark.parametrize(("address", "container"), [(DIRECTOR[4], False), (DIRECTOR[4], True), ("127.0.0.1", False)])
-def test_dropped_connection_is_reset_at_both_ends(host: Host, director: Director, address: str, container: bool) -> None:
+def test_dropped_connection_is_reset_at_both_ends(host: HostSetup, director: Director, address: str, container: bool) -> None:
     if container:
         host.topology.route_replies_via_director()
         host.shell("director", f"iptables -t nat -A PREROUTING -d {address} -j DNAT --to {SERVER[4]}")
@@ -125,21 +126,21 @@ def test_dropped_connection_is_reset_at_both_ends(host: Host, director: Director
         EndingRig(host.topology, director).await_resets(client, server)
 
 
-def test_firewall_needs_to_open_only_the_port_of_the_service(host: Host) -> None:
+def test_firewall_needs_to_open_only_the_port_of_the_service(host: HostSetup) -> None:
     host.shell("director", "iptables -A INPUT ! -i lo -p tcp ! --dport 9000 -j DROP")
     service = Service(host, Protocol.TCP)
     service.exchange(service.client())
 
 
-def test_client_on_a_new_vpn_interface_is_served(host: Host) -> None:
+def test_client_on_a_new_vpn_interface_is_served(host: HostSetup) -> None:
     services = [Service(host, protocol) for protocol in KINDS]
-    host.vpn("client", "10.99.0.1", "10.99.0.2")
-    host.run("client", "ip", "route", "replace", f"{VIRTUAL[4]}/32", "via", "10.99.0.1", "dev", TUN)
-    assert [service.exchange(service.client()) for service in services] == ["10.99.0.2"] * 2
+    host.vpn("client")
+    host.route_vip_via(VPN_DIRECTOR)
+    assert [service.exchange(service.client()) for service in services] == [VPN_PEER] * 2
 
 
 @pytest.mark.parametrize("address", sized([DIRECTOR[4]], [DIRECTOR[4], DIRECTOR[6], "127.0.0.1"]))
-def test_closed_port_refuses_clients(host: Host, address: str) -> None:
+def test_closed_port_refuses_clients(host: HostSetup, address: str) -> None:
     tcp, udp = (Service(host, protocol, address, Forwarding.FULLNAT) for protocol in KINDS)
     tcp.listener.close()
     udp.listener.close()
@@ -152,19 +153,19 @@ def test_closed_port_refuses_clients(host: Host, address: str) -> None:
             client.recv(99)
 
 
-def test_loopback_server_is_not_directly_reachable_from_a_vpn(host: Host) -> None:
+def test_loopback_server_is_not_directly_reachable_from_a_vpn(host: HostSetup) -> None:
     """The fragments of a real server pass through lo, which accepts loopback destinations for the local server."""
     service = Service(host, Protocol.UDP, "127.0.0.1")
-    host.serve("10.99.0.2")
-    host.vpn("server", "10.99.0.1", "10.99.0.2")
-    with host.topology.inside("server"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
+    host.serve(VPN_PEER)
+    host.vpn("server")
+    with host.server.inside(), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
         for (address, port), text in ((service.real, b"bypassed"), (service.virtual, b"balanced")):
-            for part in fragment(IP(src="10.99.0.2", dst=address) / UDP(dport=port) / (text * 2), 16):
+            for part in fragment(IP(src=VPN_PEER, dst=address) / UDP(dport=port) / (text * 2), 16):
                 sender.sendto(bytes(part), (TUN, IPV4_FRAMES))
     assert service.listener.recv(8) == b"balanced"
 
 
-def test_icmp_error_of_the_client_reaches_the_server(host: Host) -> None:
+def test_icmp_error_of_the_client_reaches_the_server(host: HostSetup) -> None:
     service = Service(host, Protocol.UDP, forwarding=Forwarding.FULLNAT)
     with service.client() as client:
         client.send(b"request")
@@ -174,8 +175,8 @@ def test_icmp_error_of_the_client_reaches_the_server(host: Host) -> None:
         service.listener.recv(99)
 
 
-def test_client_can_alternate_between_the_vip_and_the_server(host: Host) -> None:
-    host.run("client", *f"ip route add {DIRECTOR[4]} dev br0".split())
+def test_client_can_alternate_between_the_vip_and_the_server(host: HostSetup) -> None:
+    host.client.ip(f"route add {DIRECTOR[4]} dev br0")
     service = Service(host, Protocol.UDP)
     client = service.client()
     for destination in (service.virtual, service.real, service.virtual):
@@ -184,7 +185,7 @@ def test_client_can_alternate_between_the_vip_and_the_server(host: Host) -> None
 
 
 @pytest.mark.parametrize(("bound", "destination"), [("0.0.0.0", VIRTUAL[4]), (DIRECTOR[4], DIRECTOR[4])])
-def test_one_packet_scheduling_keeps_the_vip_if_the_server_accepts_it(host: Host, bound: str, destination: str) -> None:
+def test_one_packet_scheduling_keeps_the_vip_if_the_server_accepts_it(host: HostSetup, bound: str, destination: str) -> None:
     ip_pktinfo = 8
     client, server = (host.socket(namespace, socket.SOCK_DGRAM) for namespace in ("client", "director"))
     server.setsockopt(socket.IPPROTO_IP, ip_pktinfo, 1)
@@ -195,10 +196,10 @@ def test_one_packet_scheduling_keeps_the_vip_if_the_server_accepts_it(host: Host
     assert socket.inet_ntoa(information[-4:]) == destination
 
 
-def egress_programs(host: Host) -> int:
+def egress_programs(host: HostSetup) -> int:
     """Count the links and filters at the egress of the clients' interface."""
-    with host.topology.inside("director"):
-        filters = subprocess.check_output(["tc", "filter", "show", "dev", "veth10", "egress"], text=True).count("direct-action")
+    filters = host.director.run("tc", "filter", "show", "dev", "veth10", "egress").count("direct-action")
+    with host.director.inside():
         try:
             return filters + len(attach.syscall.attached_programs(socket.if_nametoindex("veth10"), attach.TCX_EGRESS))
         except OSError:
@@ -217,7 +218,7 @@ def test_connection_survives_restarts(request: pytest.FixtureRequest, monkeypatc
     host, director = request.getfixturevalue("host"), request.getfixturevalue("director")
     host.serve()
     assert egress_programs(host) == 0
-    host.run("client", *f"ip route add {DIRECTOR[4]} dev br0".split())  # for its reset after an untranslated segment
+    host.client.ip(f"route add {DIRECTOR[4]} dev br0")  # for its reset after an untranslated segment
     service = Service(host, Protocol.TCP)
     client = service.client()
     with service.accept() as server:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -36,14 +37,14 @@ from relevo.wire.cluster import ipvs_sync
 from relevo.wire.firewall.nftables_marks import Chain
 from relevo.wire.netlink.ipvs_netlink import Daemon, DaemonState
 from tests.conformance.ending import KernelEndingSuite
-from tests.conformance.host_setups import Host, HostSuite
+from tests.conformance.host_setups import HostSetup, HostSuite
 from tests.conformance.ipvs_director import IpvsDirector
 from tests.conformance.ipvs_nat import IpvsNatSuite, new_director
 from tests.conformance.packet_links import PacketAdapter
-from tests.conformance.selftest import SelftestSuite, Topology
+from tests.conformance.selftest import SelftestNetwork, SelftestSuite
 from tests.conformance.suite import OptionalFeature, PlaneSuite
-from tests.conftest import shell
-from tests.ebpf.rig import PORT, Network, Servers
+from tests.ebpf.rig import PORT, DirectorNetwork, Servers
+from tests.support.network import Host
 
 if unavailable_reason():
     pytest.skip(unavailable_reason(), allow_module_level=True)
@@ -55,7 +56,7 @@ STATES = {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WA
 class IpvsAdapter(PacketAdapter, IpvsDirector):
     """Adapter for IPVS in the director's namespace."""
 
-    unsupported: dict[OptionalFeature, str] = {
+    unsupported = {
         OptionalFeature.REFUSAL_COUNTS: "the kernel does not count them",
         OptionalFeature.OVERLOAD_FLAG: "the kernel checks thresholds as connections open and close, and reports no overload",
         OptionalFeature.SHORT_TEMPLATES: "a template with open connections is extended by one minute",
@@ -63,7 +64,7 @@ class IpvsAdapter(PacketAdapter, IpvsDirector):
         OptionalFeature.RETAINED_CONNECTIONS: "expire_nodest_conn applies to all servers",
     }
 
-    def __init__(self, network: Network, plane: IpvsPlane, servers: Servers) -> None:
+    def __init__(self, network: DirectorNetwork, plane: IpvsPlane, servers: Servers) -> None:
         super().__init__(network, plane, servers)
         if not self._has_nftables():
             self.unsupported = self.unsupported | {OptionalFeature.GROUPS: "this kernel has no nftables for IPv4"}
@@ -120,7 +121,7 @@ def _expiring(connection: Connection) -> ipvs_sync.Entry:
 
 
 @pytest.fixture(scope="module")
-def kernel(network: Network) -> Iterator[IpvsPlane]:
+def kernel(network: DirectorNetwork) -> Iterator[IpvsPlane]:
     plane = IpvsPlane()
     with network.inside("director"):
         asyncio.run(plane.observe())
@@ -134,11 +135,21 @@ def kernel(network: Network) -> Iterator[IpvsPlane]:
         asyncio.run(plane.close())
 
 
+@contextlib.contextmanager
+def marking_all_packets(host: Host) -> Iterator[None]:
+    """Set the mark of a group with iptables, because the user-mode kernel has no nftables for IPv4."""
+    host.shell("iptables-legacy -w -t mangle -A INPUT -p tcp -j MARK --set-mark 1000")
+    try:
+        yield
+    finally:
+        host.shell("iptables-legacy -w -t mangle -F INPUT")
+
+
 class TestIpvsPlane(PlaneSuite):
     """The suite on the kernel's IPVS table."""
 
     @pytest.fixture
-    def plane(self, network: Network, kernel: IpvsPlane, servers: Servers) -> Iterator[IpvsAdapter]:
+    def plane(self, network: DirectorNetwork, kernel: IpvsPlane, servers: Servers) -> Iterator[IpvsAdapter]:
         adapter = IpvsAdapter(network, kernel, servers)
         yield adapter
         for link in adapter.links:
@@ -150,8 +161,7 @@ class TestIpvsPlane(PlaneSuite):
     def member_key(self, plane: IpvsAdapter) -> ServiceKey:
         """Return a new VIP with the port of the servers, because IPVS does not translate the ports of a group."""
         address = f"10.1.9.{next(MEMBER_HOSTS)}"
-        with plane.network.inside("director"):
-            shell(f"ip address add {address}/32 dev lo")
+        plane.network.director.shell(f"ip address add {address}/32 dev lo")
         return ServiceKey(Protocol.TCP, Endpoint(address, PORT))
 
     def test_dropping_connections_raises_plane_error(self, plane: IpvsAdapter) -> None:
@@ -192,27 +202,15 @@ class TestIpvsPlane(PlaneSuite):
         assert [event.subject for event in plane.plane.events()] == ["nftables_ipvs"]
         # With the mark from another source, the group's own service takes over. It follows the servers of the members.
         assert plane.apply(*(DeleteServer(key, plane.endpoint("C")) for key in (http, https))) == []
-        iptables = "iptables-legacy -w -t mangle"
-        with plane.network.inside("director"):
-            shell(f"{iptables} -A INPUT -p tcp -j MARK --set-mark 1000")
-        try:
+        with marking_all_packets(plane.network.director):
             assert self.servers_of(plane, plane.client(0, 2), http) == "B"
             assert self.servers_of(plane, plane.client(0, 3), http, https) == "AA"
-        finally:
-            with plane.network.inside("director"):
-                shell(f"{iptables} -F INPUT")
         assert self.server(plane, http, "A").active == 2
 
     def test_group_without_persistence_shares_its_connection_limits(self, plane: IpvsAdapter) -> None:
         http, https = (self.add_service(plane, "AB", upper=1, group=PersistenceGroup(1, 1000)) for _ in range(2))
-        iptables = "iptables-legacy -w -t mangle"  # the user-mode kernel has no nftables for IPv4
-        with plane.network.inside("director"):
-            shell(f"{iptables} -A INPUT -p tcp -j MARK --set-mark 1000")
-        try:
+        with marking_all_packets(plane.network.director):
             assert [plane.connect(key, plane.client(0, 1)).server for key in (http, https, https)] == ["B", "A", "refused"]
-        finally:
-            with plane.network.inside("director"):
-                shell(f"{iptables} -F INPUT")
 
     def test_next_daemon_adopts_a_group_and_restores_flushed_rules(self, plane: IpvsAdapter) -> None:
         http, https = self.add_group(plane, 2)
@@ -222,8 +220,7 @@ class TestIpvsPlane(PlaneSuite):
         try:
             groups = {state.service.key: state.service.persistence_group for state in plane.observe()}
             assert {key: group and group.mark for key, group in groups.items()} == {http: 1000, https: 1000}
-            with plane.network.inside("director"):
-                shell("nft flush ruleset")
+            plane.network.director.shell("nft flush ruleset")
             assert self.servers_of(plane, plane.client(0, 3), https) == "C"
             plane.observe()
             assert self.servers_of(plane, client, https) == "B"
@@ -255,7 +252,7 @@ class TestIpvsPlane(PlaneSuite):
 
 
 @pytest.fixture
-def director(topology: Topology) -> Iterator[IpvsDirector]:
+def director(topology: SelftestNetwork) -> Iterator[IpvsDirector]:
     director = new_director(topology)
     yield director
     director._run(director.plane.close)
@@ -273,13 +270,13 @@ class TestIpvsEnding(KernelEndingSuite):
     def test_entries_are_deleted_and_the_sysctl_and_the_services_are_unchanged(self, rig, value):
         rig.use(Forwarding.NAT)
         service = rig.add_service()
-        rig.topology.sysctl("director", "ipv4/vs/expire_nodest_conn", value)
+        rig.topology.director.set_sysctls({"ipv4/vs/expire_nodest_conn": value})
         session = rig.connect(service)
         rig.end(service)
         rig.await_resets(*session)
         assert rig.director.connections() == []
         assert [state.service.key for state in rig.director.observe()] == [service.key]
-        with rig.topology.inside("director"):
+        with rig.topology.director.inside():
             assert Path("/proc/sys/net/ipv4/vs/expire_nodest_conn").read_text().strip() == value
 
 
@@ -294,10 +291,9 @@ class TestIpvsHosts(HostSuite):
     plane = "ipvs"
 
     @pytest.fixture
-    def host(self, topology: Topology, apply: Callable[..., list[Refused]]) -> Iterator[Host]:
-        created = Host(topology, apply, forwards_packets=True)
-        yield created
-        created.close()
+    def host(self, topology: SelftestNetwork, apply: Callable[..., list[Refused]]) -> Iterator[HostSetup]:
+        with HostSetup(topology, apply, forwards_packets=True) as created:
+            yield created
 
 
 class TestIpvsSelftest(SelftestSuite):

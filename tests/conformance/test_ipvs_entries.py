@@ -26,7 +26,7 @@ from relevo.model.service_table import (
 )
 from relevo.planes.ipvs import listing, unavailable_reason
 from relevo.planes.ipvs.plane import IpvsPlane
-from tests.conformance.ending import DR, NAT, EndingRig, is_reset
+from tests.conformance.ending import DR, NAT, is_reset
 from tests.conformance.ipvs_director import IpvsDirector
 from tests.conformance.selftest import ADDRESS_FAMILY, REPLY_S, SERVER, VIRTUAL
 from tests.support.waiting import async_wait_until, wait_for_value, wait_until
@@ -38,10 +38,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures(
 
 
 @pytest.fixture
-def rig(topology):
+def director(topology):
     director = IpvsDirector(IpvsPlane(), topology)
-    with EndingRig(topology, director) as rig:
-        yield rig
+    yield director
     director._run(director.plane.close)
 
 
@@ -133,7 +132,7 @@ def test_reused_port_of_a_persistent_client_does_not_reach_a_drained_server(rig)
     source = close_connection(rig, service)
     assert rig.director.apply(EditServer(service.key, replace(service.entry, weight=0))) == []
     rig.director.observe()
-    with rig.topology.inside("client"), pytest.raises(ConnectionRefusedError):  # the service has no other server
+    with rig.topology.client.inside(), pytest.raises(ConnectionRefusedError):  # the service has no other server
         socket.create_connection((service.key.endpoint.address, service.key.endpoint.port), REPLY_S, source)
     assert session.works()
 
@@ -152,7 +151,7 @@ def test_busy_connection_survives_a_restart_and_closed_ones_expire(rig, family):
     director.plane = IpvsPlane()
     wait_until(lambda: states(director.connections()) == ["ESTABLISHED"], REPLY_S, "the closed entry expires")
     assert director.apply(AddService(ServiceEntry(key=service.key, scheduler="rr")), AddServer(service.key, service.entry)) == []
-    rig.topology.hosts["director"].ip(f"address add {VIRTUAL[family]} dev lo")
+    rig.topology.director.ip(f"address add {VIRTUAL[family]} dev lo")
     assert (session.server.recv(1), session.client.recv(1)) == (b"c", b"s")
 
 

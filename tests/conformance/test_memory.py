@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
-
 import pytest
 
-from relevo.model import Endpoint, ServiceKey, Sysctl
+from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
 from relevo.planes.interface import RejectReason
 from relevo.planes.memory import MemoryPlane
-from tests.blocking_plane import BlockingPlane
-from tests.conformance.suite import REFUSED, RESET, TCP, Link, OptionalFeature, PlaneSuite, source_hash
+from tests.conformance.suite import REFUSED, RESET, TCP, Adapter, Link, PlaneSuite, source_hash
 
 
 class MemoryLink:
@@ -34,14 +31,10 @@ class MemoryLink:
             self._plane.disconnect(self._handle)
 
 
-class MemoryAdapter(BlockingPlane):
+class MemoryAdapter(Adapter):
     """Time passes only in ``elapse``."""
 
     transfers_data = False
-    counts_headers = False
-    no_server_result = RESET
-    any_port_error = "wildcard-port services require the ipvs or ebpf data plane"
-    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -56,12 +49,6 @@ class MemoryAdapter(BlockingPlane):
     def endpoint(self, name: str, protocol: Transport = TCP) -> Endpoint:
         return Endpoint("198.51.100.1", ord(name))
 
-    def client(self, network: int, host: int) -> str:
-        return f"10.7.{network}.{host}"
-
-    def set_sysctls(self, *wanted: Sysctl) -> None:
-        """Do nothing: this data plane has no sysctls and always drains its servers."""
-
     def connect(self, key: ServiceKey, client: str) -> Link:
         found = self.plane.connect(key, Endpoint(client, next(self._ports)))
         if isinstance(found, RejectReason):
@@ -70,14 +57,8 @@ class MemoryAdapter(BlockingPlane):
         handle, server = found
         return MemoryLink(self.plane, handle, chr(server.port))
 
-    def send_many(self, link: Link, size: int) -> int:
-        raise NotImplementedError
-
     def elapse(self, seconds: float) -> None:
         self.now += seconds
-
-    def wait_for_counters(self) -> None:
-        """Do nothing: the counters are exact."""
 
 
 class TestMemoryPlane(PlaneSuite):

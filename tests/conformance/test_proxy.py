@@ -5,20 +5,17 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
-import time
 from collections.abc import Iterator
-from typing import ClassVar
 
 import pytest
 
-from relevo.model import Endpoint, ServiceKey, Sysctl
+from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from tests.blocking_plane import BlockingPlane
 from tests.conformance.ending import EndingSuite
-from tests.conformance.host_setups import Host, HostSuite
+from tests.conformance.host_setups import HostSetup, HostSuite
 from tests.conformance.packet_links import SocketLink
-from tests.conformance.selftest import Topology
-from tests.conformance.suite import RESET, TCP, Link, OptionalFeature, PlaneSuite
+from tests.conformance.selftest import SelftestNetwork
+from tests.conformance.suite import TCP, Adapter, Link, PlaneSuite
 from tests.ebpf.rig import socket_type
 from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import (
@@ -91,14 +88,8 @@ class ProxyLink(SocketLink):
         wait_until(gone, 5, "the data plane has removed the connection")
 
 
-class ProxyAdapter(BlockingPlane):
+class ProxyAdapter(Adapter):
     """Adapter with real time and real sockets."""
-
-    transfers_data = True
-    counts_headers = False
-    no_server_result = RESET
-    any_port_error = "wildcard-port services require the ipvs or ebpf data plane"
-    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
 
     def __init__(self, process: ProxyProcess, servers: Servers) -> None:
         super().__init__(process.plane)
@@ -114,31 +105,16 @@ class ProxyAdapter(BlockingPlane):
     def client(self, network: int, host: int) -> str:
         return f"127.7.{network}.{host}"
 
-    def set_sysctls(self, *wanted: Sysctl) -> None:
-        """Do nothing: this data plane has no sysctls and always drains its servers."""
-
     def connect(self, key: ServiceKey, client: str) -> Link:
         link = ProxyLink(self, key, client)
         self.links.append(link)
         return link
 
-    def send_many(self, link: Link, size: int) -> int:
-        assert isinstance(link, SocketLink)
-        link.echo(size)
-        return size + len(f"{link.server}\n")
-
-    def elapse(self, seconds: float) -> None:
-        time.sleep(seconds)
-
-    def wait_for_counters(self) -> None:
-        """Do nothing: the counters are exact."""
-
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[Servers]:
-    created = Servers()
-    yield created
-    created.close()
+    with contextlib.closing(Servers()) as created:
+        yield created
 
 
 class TestProxyPlane(PlaneSuite):
@@ -161,9 +137,9 @@ class TestProxyEnding(EndingSuite):
     """The resets to both ends."""
 
     @pytest.fixture
-    def director(self, topology: Topology) -> Iterator[ProxyProcess]:
+    def director(self, topology: SelftestNetwork) -> Iterator[ProxyProcess]:
         with contextlib.ExitStack() as stack:
-            with topology.inside("director"):
+            with topology.director.inside():
                 process = stack.enter_context(proxy_process())
             yield process
 
@@ -175,8 +151,10 @@ class TestProxyHosts(HostSuite):
     plane = "proxy"
 
     @pytest.fixture
-    def host(self, topology: Topology) -> Iterator[Host]:
-        with topology.inside("director"), proxy_process() as process:
-            created = Host(topology, process.apply, forwards_packets=False)
+    def host(self, topology: SelftestNetwork) -> Iterator[HostSetup]:
+        with (
+            topology.director.inside(),
+            proxy_process() as process,
+            HostSetup(topology, process.apply, forwards_packets=False) as created,
+        ):
             yield created
-            created.close()

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 
 import pytest
 
 from relevo.model import Endpoint
+from relevo.planes.ebpf.layout import SettingFlag
+from relevo.planes.ebpf.ring_buffer import RingBuffer
+from relevo.planes.ebpf.sync.sync_import import SyncImport
 from tests.ebpf.packets import Director, clear_array
-from tests.ebpf.rig import PORT, Network, Plane, Servers, running
+from tests.ebpf.rig import PORT, DirectorNetwork, Plane, Servers, running
+from tests.unit.conftest import pytest_pyfunc_call
+
+__all__ = ["pytest_pyfunc_call"]  # a test may be an ``async def``
 
 
 @pytest.fixture(scope="package")
 def loaded_director(ebpf: None) -> Iterator[Director]:
-    created = Director()
-    yield created
-    created.close()
+    with contextlib.closing(Director()) as created:
+        yield created
 
 
 @pytest.fixture
@@ -25,15 +31,28 @@ def director(loaded_director: Director) -> Iterator[Director]:
         yield loaded_director
 
 
-@pytest.fixture(scope="module")
-def network(ebpf: None) -> Iterator[Network]:
-    created = Network()
-    yield created
-    created.close()
+@pytest.fixture
+def importer(director: Director) -> SyncImport:
+    return SyncImport(director.instance, director.table)
+
+
+@pytest.fixture
+def ring(director: Director) -> Iterator[RingBuffer]:
+    """The empty sync ring, to which the programs export."""
+    director.settings.flags |= SettingFlag.SYNC
+    with contextlib.closing(RingBuffer(director.instance.maps["sync_ring"])) as opened:
+        opened.discard_all()
+        yield opened
 
 
 @pytest.fixture(scope="module")
-def servers(network: Network) -> Iterator[Servers]:
+def network(ebpf: None) -> Iterator[DirectorNetwork]:
+    with DirectorNetwork() as created:
+        yield created
+
+
+@pytest.fixture(scope="module")
+def servers(network: DirectorNetwork) -> Iterator[Servers]:
     """The servers A, B, C and D. The first two also have an IPv6 address."""
     created = Servers(network)
     created.serve("A", Endpoint("fd00:2::11", PORT))
@@ -43,7 +62,7 @@ def servers(network: Network) -> Iterator[Servers]:
 
 
 @pytest.fixture(scope="module")
-def loaded(network: Network) -> Iterator[Plane]:
+def loaded(network: DirectorNetwork) -> Iterator[Plane]:
     with running(network, "traffic") as plane:
         yield plane
 

@@ -11,17 +11,23 @@ import socket
 import struct
 import threading
 from collections.abc import Iterator
+from functools import partial
+from ipaddress import ip_interface
 from typing import Any
 
+from pyroute2.netlink.exceptions import NetlinkError
+
 from relevo.lab.namespaces import index_of, netlink
-from relevo.model import Endpoint, Protocol
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.loader.map_sizes import Sizes
 from relevo.planes.ebpf.loader.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.netlink.rtnetlink import NODAD
+from relevo.wire.netlink.traffic_control import INGRESS
 from tests.blocking_plane import BlockingPlane
-from tests.support.network import Network as BaseNetwork
+from tests.support.network import Host, Network
 from tests.support.socket_thread import datagrams, socket_thread
 from tests.support.waiting import wait_until
 
@@ -33,81 +39,67 @@ SMALL = Sizes(connections=8192, services=256, servers=1024, server_lists=1 << 18
 RTN_LOCAL = 2
 ADDRESS_FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
 PAYLOAD = bytes(range(251)) * 15
+ACCEPT_ALL = struct.pack("<BxxxIB7x", 0xB4, 0, 0x95)
+"""A program that returns TC_ACT_OK, which ends the chain."""
+FORWARDING_ON = {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1}
 IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IP_PMTUDISC_DO = 10, 0, 2
 
 
-def add_address(ip: Any, interface: int, address: str, length: int) -> None:
-    """Add an address and wait until it receives packets.
+def add_addresses(host: Host, interface: str, *addresses: str) -> None:
+    """Add addresses with their prefix lengths, and wait until they receive packets.
 
     Even without DAD, the kernel activates an IPv6 address from a work queue. In User-Mode Linux, that can take several seconds.
     """
-    ip.addr("add", index=interface, address=address, prefixlen=length, flags=NODAD if ":" in address else 0)
-    if ":" in address:
-        wait_until(lambda: list(ip.route("dump", family=socket.AF_INET6, type=RTN_LOCAL, dst=address)), 60, f"{address} is local")
+    with host.inside(), netlink() as ip:
+        for address in map(ip_interface, addresses):
+            text, flags = str(address.ip), NODAD if address.version == 6 else 0
+            ip.addr("add", index=index_of(ip, interface), address=text, prefixlen=address.network.prefixlen, flags=flags)
+            if address.version == 6:
+                local_routes = partial(ip.route, "dump", family=socket.AF_INET6, type=RTN_LOCAL, dst=text)
+                wait_until(lambda routes=local_routes: list(routes()), 60, f"{text} is local")
 
 
-class Hosts(BaseNetwork):
-    """Network namespaces with these names, each with its loopback interface up."""
-
-    def __init__(self, *names: str) -> None:
-        super().__init__()
-        for name in names:
-            self.add_host(name)
-
-    def add_veth(self, first: str, name: str, second: str, other: str) -> None:
-        self.hosts[first].add_veth(name, self.hosts[second], other)
-
-    def address(self, namespace: str, interface: str, address: str, length: int) -> None:
-        with self.inside(namespace), netlink() as ip:
-            add_address(ip, index_of(ip, interface), address, length)
+@contextlib.contextmanager
+def temporary(host: Host, kind: str, arguments: str) -> Iterator[None]:
+    """Add an address or a route to a host of a network that several tests share, and delete it afterwards."""
+    host.ip(f"{kind} add {arguments}")
+    try:
+        yield
+    finally:
+        host.ip(f"{kind} delete {arguments}")
 
 
-class Network(Hosts):
+class DirectorNetwork(Network):
     """Namespaces ``client``, ``director``, ``servers``, and ``neighbour`` on the servers' LAN; addresses of both families."""
 
     def __init__(self) -> None:
-        super().__init__("client", "director", "servers", "neighbour")
-        self.add_veth("client", "eth0", "director", "outside")
-        for name, interface in (("servers", "eth0"), ("director", "inside"), ("neighbour", "eth0")):
-            self.connect(self.hosts[name], "lan", interface=interface)
-        self.add_veth("servers", "side", "client", "flank")
-        self._add_addresses("servers", "side", "10.3.0.2/24")
-        self._add_addresses("client", "flank", "10.3.0.1/24")
-        self._add_addresses("neighbour", "eth0", "10.2.0.99/24")
-        self._add_addresses("director", "outside", "10.1.0.1/24", "10.1.0.240/32", "fd00:1::1/64", "fd00:1::240/128")
-        self._add_addresses("director", "inside", "10.2.0.1/24", "fd00:2::1/64")
-        self._add_addresses("client", "eth0", "10.1.0.2/24", "fd00:1::2/64")
-        self._add_addresses(
-            "servers", "eth0", *(f"10.2.0.{11 + i}/24" for i in range(4)), *(f"fd00:2::{11 + i}/64" for i in range(4))
-        )
-        self.hosts["director"].ip("route add 10.7.0.0/16 via 10.1.0.2 proto static")
-        self.hosts["director"].set_sysctls({"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
-        for name, number in (("client", 1), ("servers", 2)):
-            self.hosts[name].ip(
-                f"route add default via 10.{number}.0.1 proto static", f"route add ::/0 via fd00:{number}::1 proto static"
-            )
-        self.hosts["client"].ip("route add local 10.7.0.0/16 dev lo proto static")
+        super().__init__()
+        self.client, self.director, self.servers, neighbour = map(self.add_host, ("client", "director", "servers", "neighbour"))
+        self.client.add_veth("eth0", self.director, "outside")
+        for host, interface in ((self.servers, "eth0"), (self.director, "inside"), (neighbour, "eth0")):
+            self.connect(host, "lan", interface=interface)
+        self.servers.add_veth("side", self.client, "flank")
+        add_addresses(self.servers, "side", "10.3.0.2/24")
+        add_addresses(self.client, "flank", "10.3.0.1/24")
+        add_addresses(neighbour, "eth0", "10.2.0.99/24")
+        add_addresses(self.director, "outside", "10.1.0.1/24", VIRTUAL, "fd00:1::1/64", VIRTUAL_6)
+        add_addresses(self.director, "inside", "10.2.0.1/24", "fd00:2::1/64")
+        add_addresses(self.client, "eth0", "10.1.0.2/24", "fd00:1::2/64")
+        for number in range(11, 11 + len(NAMES)):
+            add_addresses(self.servers, "eth0", f"10.2.0.{number}/24", f"fd00:2::{number}/64")
+        self.director.ip("route add 10.7.0.0/16 via 10.1.0.2 proto static")
+        self.director.set_sysctls(FORWARDING_ON)
+        for host, number in ((self.client, 1), (self.servers, 2)):
+            host.ip(f"route add default via 10.{number}.0.1 proto static", f"route add ::/0 via fd00:{number}::1 proto static")
+        self.client.ip("route add local 10.7.0.0/16 dev lo proto static")
 
-    def _add_addresses(self, namespace: str, interface: str, *addresses: str) -> None:
-        for address in addresses:
-            text, length = address.split("/")
-            self.address(namespace, interface, text, int(length))
-
-    @contextlib.contextmanager
-    def low_mtu(self, address: str, interface: str, mtu: int) -> Iterator[None]:
+    def low_mtu(self, address: str, interface: str, mtu: int) -> contextlib.AbstractContextManager[None]:
         """Give the director a temporary host route with a locked MTU."""
-        with self.inside("director"), netlink() as ip:
-            route = {"dst": f"{address}/{128 if ':' in address else 32}", "oif": index_of(ip, interface)}
-            ip.route("add", **route, metrics={"mtu": mtu, "lock": 1 << 2})
-            try:
-                yield
-            finally:
-                ip.route("del", **route)
+        return temporary(self.director, "route", f"{address} dev {interface} mtu lock {mtu}")
 
     def socket(self, namespace: str, kind: int = socket.SOCK_STREAM, family: int = socket.AF_INET) -> socket.socket:
         """Create a socket in a namespace."""
-        with self.inside(namespace):
-            created = socket.socket(family, kind)
+        created = self.hosts[namespace].socket(family, kind)
         created.settimeout(5.0)
         if kind == socket.SOCK_STREAM:  # with this option, Linux may give two UDP clients the same port
             created.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -117,7 +109,7 @@ class Network(Hosts):
 class Servers:
     """The TCP and UDP servers A, B, C and D. Each sends its name, echoes data, and stays open after a client's half-close."""
 
-    def __init__(self, network: Network, namespace: str = "servers", addresses: dict[str, str] | None = None) -> None:
+    def __init__(self, network: DirectorNetwork, namespace: str = "servers", addresses: dict[str, str] | None = None) -> None:
         self._network, self._namespace = network, namespace
         self._lock = threading.Lock()
         self._held: list[socket.socket] = []
@@ -170,9 +162,12 @@ class Servers:
 class Plane(BlockingPlane):
     """A synchronous wrapper for an eBPF data plane in the director's namespace."""
 
-    def __init__(self, network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> None:
+    def __init__(self, network: DirectorNetwork, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> None:
         self.path = ROOT / "relevo" / f"{name}-{os.getpid()}"  # parallel test processes share the BPF file system
         super().__init__(EbpfPlane(self.path, sizes, hooks=hooks), network)
+
+    def serve(self, key: ServiceKey, *servers: ServerEntry, **fields: Any) -> None:
+        assert self.apply(AddService(ServiceEntry(key=key, **fields)), *(AddServer(key, server) for server in servers)) == []
 
     def reasons(self) -> dict[str, int]:
         return self.plane.drop_counters()
@@ -183,7 +178,7 @@ class Plane(BlockingPlane):
 
 
 @contextlib.contextmanager
-def running(network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> Iterator[Plane]:
+def running(network: DirectorNetwork, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> Iterator[Plane]:
     """Yield an attached data plane, and remove it afterwards."""
     plane = Plane(network, name, sizes, hooks=hooks)
     shutil.rmtree(plane.path, ignore_errors=True)
@@ -219,10 +214,16 @@ def socket_type(protocol: Protocol) -> int:
     return socket.SOCK_STREAM if protocol is Protocol.TCP else socket.SOCK_DGRAM
 
 
-def marking_program(mark: int) -> int:
-    """Load a TC program that sets a firewall mark on every packet and continues with the next filter."""
+def add_marking_filter(host: Host, interface: str, mark: int) -> None:
+    """Add a first tc filter that sets a firewall mark on every incoming packet and continues with the next filter."""
     steps = ((0xB4, 0x02, 0, mark), (0x63, 0x21, 8, 0), (0xB4, 0x00, 0, -1), (0x95, 0x00, 0, 0))
-    return load_classifier(b"".join(struct.pack("<BBhi", *step) for step in steps))
+    program = load_classifier(b"".join(struct.pack("<BBhi", *step) for step in steps))
+    with host.inside(), netlink() as ip:
+        index = index_of(ip, interface)
+        with contextlib.suppress(NetlinkError):  # the data plane may have added it
+            ip.tc("add", "clsact", index)
+        ip.tc("add-filter", "bpf", index, parent=INGRESS, prio=1, fd=program, name="mark", classid=1, direct_action=True)
+    os.close(program)
 
 
 class ProgramLoadAttr(ctypes.Structure):

@@ -13,14 +13,13 @@ from scapy.layers.l2 import Ether
 
 from relevo.cli import stop
 from relevo.host.network.netlink import NetlinkError
-from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.model.service_table import ServerEntry
 from relevo.planes import registry
 from relevo.planes.ebpf import attach, syscall
 from relevo.planes.ebpf import attach as clsact
 from relevo.planes.ebpf.select_interfaces import Device, devices
-from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
+from tests.ebpf.rig import PORT, VIRTUAL, DirectorNetwork, Plane, running
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
@@ -33,25 +32,17 @@ ADDRESS = "02:00:00:00:00:99"
 FRAME = bytes(Ether(dst=ADDRESS) / IP(dst="10.99.0.1") / UDP(dport=9))
 
 
-def add_interface(network: Network, name: str, index: int = 0) -> int:
-    """Create a veth pair, optionally with a given index, bring it up and return its index."""
-    with network.inside("director"), netlink() as ip:
-        ip.link(
-            "add",
-            ifname=name,
-            address=ADDRESS,
-            kind="veth",
-            peer={"ifname": f"{name}-far"},
-            **({"index": index} if index else {}),
-        )
-        for end in (name, f"{name}-far"):
-            bring_up(ip, end)
-        return index_of(ip, name)
+def index_of(network: DirectorNetwork, name: str) -> int:
+    with network.inside("director"):
+        return socket.if_nametoindex(name)
 
 
-def remove(network: Network, name: str) -> None:
-    with network.inside("director"), netlink() as ip:
-        ip.link("del", index=index_of(ip, name))
+def add_interface(network: DirectorNetwork, name: str, options: str = "") -> int:
+    """Create a veth pair, bring it up and return its index."""
+    network.director.ip(
+        f"link add name {name} up {options} address {ADDRESS} type veth peer name {name}-far", f"link set {name}-far up"
+    )
+    return index_of(network, name)
 
 
 def is_attached(plane: Plane, name: str) -> bool:
@@ -75,22 +66,22 @@ def is_attached(plane: Plane, name: str) -> bool:
 
 
 @pytest.mark.parametrize("restarted", [False, True], ids=["daemon-running", "daemon-stopped"])
-def test_interface_recreated_with_the_same_index_gets_the_programs(network: Network, restarted: bool) -> None:
+def test_interface_recreated_with_the_same_index_gets_the_programs(network: DirectorNetwork, restarted: bool) -> None:
     with running(network, "recreated") as plane:
         index = add_interface(network, "recreated")
         plane.observe()
         assert is_attached(plane, "recreated")
         if restarted:
             plane._run(plane.plane.close)
-        remove(network, "recreated")
-        assert add_interface(network, "recreated", index) == index
+        network.director.ip("link delete dev recreated")
+        assert add_interface(network, "recreated", f"index {index}") == index
         assert not is_attached(plane, "recreated")
         plane.observe()
         assert is_attached(plane, "recreated")
-        remove(network, "recreated")
+        network.director.ip("link delete dev recreated")
 
 
-def test_failed_interface_dump_keeps_the_programs_attached(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_interface_dump_keeps_the_programs_attached(network: DirectorNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
     def changing() -> list[Device]:
         raise NetlinkError(errno.EAGAIN)
 
@@ -101,7 +92,7 @@ def test_failed_interface_dump_keeps_the_programs_attached(network: Network, mon
         assert plane.plane.attachments() == before != ()
 
 
-def test_interfaces_beyond_the_map_capacity_are_served(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interfaces_beyond_the_map_capacity_are_served(network: DirectorNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
     """A container host may have thousands of veth interfaces whose peers are in other namespaces."""
     with running(network, "many") as plane:
         assert plane.plane._host is not None
@@ -115,24 +106,22 @@ def test_interfaces_beyond_the_map_capacity_are_served(network: Network, monkeyp
         add_interface(network, "one-more")
         plane.observe()
         assert is_attached(plane, "one-more")
-        remove(network, "one-more")
+        network.director.ip("link delete dev one-more")
 
 
-def test_mac_address_of_an_xdp_interface_is_kept_up_to_date(network: Network) -> None:
+def test_mac_address_of_an_xdp_interface_is_kept_up_to_date(network: DirectorNetwork) -> None:
     def stored_mac(plane: Plane) -> bytes:
         return plane.plane.open()[0].maps["devices"].lookup(index.to_bytes(4, "little"))[1:]
 
     with running(network, "addressed", hooks="xdp") as plane:
-        with network.inside("director"), netlink() as ip:
-            index = index_of(ip, "outside")
+        index = index_of(network, "outside")
         for address in ("02:00:00:01:02:03", "02:00:00:04:05:06"):
-            with network.inside("director"), netlink() as ip:
-                ip.link("set", index=index, address=address)
+            network.director.ip(f"link set outside address {address}")
             plane.observe()
             assert stored_mac(plane) == bytes.fromhex(address[9:].replace(":", ""))
 
 
-def test_xdp_passes_container_traffic_to_tc(network: Network) -> None:
+def test_xdp_passes_container_traffic_to_tc(network: DirectorNetwork) -> None:
     """A container leaves its checksums to offload, and XDP would forward them incomplete."""
     key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL, PORT))
     with (
@@ -142,7 +131,7 @@ def test_xdp_passes_container_traffic_to_tc(network: Network) -> None:
     ):
         server.bind(("10.7.0.9", PORT))
         entry = ServerEntry(endpoint=Endpoint("10.7.0.9", PORT), forwarding=Forwarding.FULLNAT)
-        assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
+        plane.serve(key, entry)
         for _ in range(10):
             client.sendto(b"question", (VIRTUAL, PORT))
             assert server.recv(99) == b"question"
@@ -151,7 +140,9 @@ def test_xdp_passes_container_traffic_to_tc(network: Network) -> None:
         assert outside.endswith("(XDP passes frames to TC because they have partial checksums)")
 
 
-def test_nic_keeps_a_pass_through_xdp_program_until_the_next_start(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nic_keeps_a_pass_through_xdp_program_until_the_next_start(
+    network: DirectorNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Some NICs reset their link when a program is detached, so a restart would interrupt traffic twice."""
     monkeypatch.setattr(attach, "is_nic", lambda name: True)
 
@@ -173,7 +164,7 @@ def test_nic_keeps_a_pass_through_xdp_program_until_the_next_start(network: Netw
         assert programs()["outside"] == 0
 
 
-def test_hooks_tc_detaches_a_previous_xdp_program(network: Network) -> None:
+def test_hooks_tc_detaches_a_previous_xdp_program(network: DirectorNetwork) -> None:
     def has_xdp() -> bool:
         with network.inside("director"):
             return any(device.xdp_program for device in devices())
@@ -194,29 +185,27 @@ def without_tcx(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attach, "TCX_INGRESS", 9999)
 
 
-def is_filtered(network: Network, index: int) -> bool:
+def is_filtered(network: DirectorNetwork, index: int) -> bool:
     with network.inside("director"):
         return clsact.PRIORITY in clsact.filter_priorities(index)
 
 
 @pytest.mark.usefixtures("without_tcx")
-def test_interface_added_to_a_bridge_loses_its_filter(network: Network) -> None:
+def test_interface_added_to_a_bridge_loses_its_filter(network: DirectorNetwork) -> None:
     with running(network, "port") as plane:
         index = add_interface(network, "port")
         plane.observe()
         assert is_filtered(network, index)
-        with network.inside("director"), netlink() as ip:
-            ip.link("add", ifname="above", kind="bridge")
-            ip.link("set", index=index, master=index_of(ip, "above"))
+        network.director.ip("link add name above type bridge", "link set dev port master above")
         plane.observe()
         assert not is_filtered(network, index)
-        remove(network, "port")
-        remove(network, "above")
+        network.director.ip("link delete dev port")
+        network.director.ip("link delete dev above")
 
 
 @pytest.mark.usefixtures("without_tcx")
 def test_stop_without_a_daemon_removes_only_its_own_filters(
-    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    network: DirectorNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def stop_without_daemon(plane: Plane) -> None:
         plane._run(plane.plane.close)
@@ -225,8 +214,7 @@ def test_stop_without_a_daemon_removes_only_its_own_filters(
             assert stop._remove_leftovers(tmp_path)
 
     with running(network, "previous") as previous, running(network, "current") as current:
-        with network.inside("director"), netlink() as ip:
-            index = index_of(ip, "outside")
+        index = index_of(network, "outside")
         previous.observe()
         current.observe()  # its filter replaces that of the first data plane
         stop_without_daemon(previous)
@@ -241,7 +229,7 @@ def detach(pin: Path) -> None:
         syscall.bpf(BPF_LINK_DETACH, syscall._LinkUpdateAttr(link_fd=link), "link detach")
 
 
-def test_every_unpinned_or_detached_link_is_restored_and_reported(network: Network) -> None:
+def test_every_unpinned_or_detached_link_is_restored_and_reported(network: DirectorNetwork) -> None:
     def restored() -> list[str]:
         plane.observe()
         return [event.text for event in plane.plane.events() if event.restored]
@@ -258,7 +246,7 @@ def test_every_unpinned_or_detached_link_is_restored_and_reported(network: Netwo
         assert restored() == []
 
 
-def test_interface_that_rejects_the_program_is_reported_until_it_is_attached(network: Network, monkeypatch) -> None:
+def test_interface_that_rejects_the_program_is_reported_until_it_is_attached(network: DirectorNetwork, monkeypatch) -> None:
     def reject(*_: object) -> None:
         raise OSError(errno.EPERM, "Operation not permitted")
 
@@ -272,4 +260,4 @@ def test_interface_that_rejects_the_program_is_reported_until_it_is_attached(net
             add_interface(network, "rejects")
             assert sorted(detached()) == sorted(detached()) == ["rejects", "rejects-far"]
         assert (detached(), is_attached(plane, "rejects")) == ([], True)
-        remove(network, "rejects")
+        network.director.ip("link delete dev rejects")

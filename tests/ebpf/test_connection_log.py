@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from scapy.layers.inet import TCP
 
 from relevo.model import Endpoint, Forwarding, Protocol
 from relevo.model.connection_log import RECORD
@@ -27,9 +26,8 @@ from tests.ebpf.packets import (
     Director,
     datagram,
     families,
-    from_server,
-    ip,
     server,
+    server_segment,
     syn,
 )
 
@@ -51,8 +49,7 @@ def exchange(director: Director, segments: str, family: int = 4) -> None:
         if flags.isupper():
             director.run(syn(family, flags=flags))
         else:
-            reply = TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags=flags.upper())
-            director.run(from_server(ip(SERVER[family], CLIENT[family]) / reply), director.inside)
+            director.run(server_segment(family, flags.upper()), director.inside)
 
 
 def expire(director: Director) -> None:

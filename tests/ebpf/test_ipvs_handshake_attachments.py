@@ -5,7 +5,6 @@ import errno
 import os
 import signal
 import socket
-import struct
 import subprocess
 from pathlib import Path
 
@@ -23,16 +22,14 @@ from relevo.wire import tcp
 from tests.conftest import program
 from tests.ebpf.ipvs_observer import OTHER_MAC, Node, mechanism, run, service  # noqa: F401 - a fixture
 from tests.ebpf.packets import CLIENT, LOCAL, SERVER, SERVER_MAC, VIRTUAL, ip, server
-from tests.ebpf.rig import load_classifier
+from tests.ebpf.rig import ACCEPT_ALL, load_classifier
 from tests.support.waiting import wait_until
 
 NODE_MAC = "02:00:00:00:02:0d"
-ACCEPT_ALL = struct.pack("<BxxxIB7x", 0xB4, 0, 0x95)
-"""A program that returns TC_ACT_OK, which ends the chain."""
 LOCAL_SERVICE = service(server(LOCAL[4]))
 
 
-class Site(Node):
+class AttachedNode(Node):
     """An observer on eth0. The clients are behind eth1, and the node refuses them, because nothing listens on the VIP."""
 
     def configure(self, interface):
@@ -62,10 +59,10 @@ class Site(Node):
 
 
 @pytest.fixture
-def site(ebpf, lone_host, monkeypatch):
+def node(ebpf, lone_host, monkeypatch):
     monkeypatch.setattr(observer, "REFRESH_S", 0)
     run("ip", f"link set eth0 address {NODE_MAC}")
-    created = Site()
+    created = AttachedNode()
     created.table = [LOCAL_SERVICE]
     yield created
     created.observer.close()
@@ -101,90 +98,90 @@ def foreign_program_first(hook):
 
 
 @pytest.mark.usefixtures("mechanism")
-def test_filters_with_priority_1_hide_nothing(site):
-    site.configure("eth0")
-    site.read()
+def test_filters_with_priority_1_hide_nothing(node):
+    node.configure("eth0")
+    node.read()
     accept_all = 'prio 1 bpf da bytecode "1,6 0 0 0"'  # the verdict of a policer for traffic within its rate
     run(
         "tc", "qdisc add dev eth0 clsact", f"filter add dev eth0 ingress {accept_all}", f"filter add dev eth0 egress {accept_all}"
     )
-    site.assert_refusal_is_counted_once()
+    node.assert_refusal_is_counted_once()
 
 
 @pytest.mark.usefixtures("mechanism")
-def test_ingress_qdisc_can_be_added_before_and_after_the_start(site):
-    site.configure("eth0")
+def test_ingress_qdisc_can_be_added_before_and_after_the_start(node):
+    node.configure("eth0")
     run("tc", "qdisc add dev eth0 ingress")
     qdiscs = run("tc", "qdisc")
     for _ in range(2):
-        site.assert_refusal_is_counted_once()
+        node.assert_refusal_is_counted_once()
         run("tc", "qdisc delete dev eth0 ingress")
-        site.assert_refusal_is_counted_once()
+        node.assert_refusal_is_counted_once()
         run("tc", "qdisc add dev eth0 ingress")
-    site.observer.close()
+    node.observer.close()
     assert run("tc", "qdisc") == qdiscs
 
 
 @pytest.mark.parametrize("hook", [TCX_INGRESS, TCX_EGRESS], ids=["ingress", "egress"])
-def test_packet_socket_exists_only_while_another_tcx_program_is_first(tcx, site, hook):
-    site.configure("eth0")
-    site.assert_refusal_is_counted_once()
+def test_packet_socket_exists_only_while_another_tcx_program_is_first(tcx, node, hook):
+    node.configure("eth0")
+    node.assert_refusal_is_counted_once()
     assert sockets() == 0
     with foreign_program_first(hook):
         order = tcx_programs()
-        site.assert_refusal_is_counted_once()
+        node.assert_refusal_is_counted_once()
         assert (sockets(), tcx_programs()) == (1, order)
-    site.assert_refusal_is_counted_once()
+    node.assert_refusal_is_counted_once()
     assert sockets() == 0
 
 
-def test_nothing_is_counted_while_a_necessary_packet_socket_cannot_be_opened(tcx, site, monkeypatch):
+def test_nothing_is_counted_while_a_necessary_packet_socket_cannot_be_opened(tcx, node, monkeypatch):
     def refuse(*arguments):
         raise OSError(errno.EPERM, os.strerror(errno.EPERM))
 
     monkeypatch.setattr(attachments, "open_socket", refuse)
-    site.configure("eth0")
-    site.assert_refusal_is_counted_once()
+    node.configure("eth0")
+    node.assert_refusal_is_counted_once()
     with foreign_program_first(TCX_INGRESS):
-        assert site.read() == site.read() == [LOCAL_SERVICE]
-    (event,) = site.events
+        assert node.read() == node.read() == [LOCAL_SERVICE]
+    (event,) = node.events
     assert "cannot observe eth0" in event.text
     assert "CAP_NET_RAW" in event.text
-    site.assert_refusal_is_counted_once()
+    node.assert_refusal_is_counted_once()
 
 
 @pytest.mark.usefixtures("mechanism")
-def test_interface_is_observed_after_it_was_down_or_replaced_with_the_same_index(site):
-    site.configure("eth0")
-    site.read()
+def test_interface_is_observed_after_it_was_down_or_replaced_with_the_same_index(node):
+    node.configure("eth0")
+    node.read()
     run("ip", "link set eth0 down", "address flush dev eth0", "link set eth0 up")
-    site.configure("eth0")
-    site.assert_refusal_is_counted_once()
+    node.configure("eth0")
+    node.assert_refusal_is_counted_once()
     index = socket.if_nametoindex("eth0")
     run("ip", "link delete eth0", f"link add eth0 index {index} address {NODE_MAC} type veth peer eth1 index 99")
     run("ip", "link set eth0 up", "link set eth1 up")
-    site.configure("eth0")
-    site.assert_refusal_is_counted_once()
+    node.configure("eth0")
+    node.assert_refusal_is_counted_once()
 
 
 @pytest.mark.usefixtures("mechanism")
-def test_programs_are_attached_only_beside_a_tcp_service(site):
-    site.configure("eth0")
-    site.read()
+def test_programs_are_attached_only_beside_a_tcp_service(node):
+    node.configure("eth0")
+    node.read()
     assert sockets() or tcx_programs()
     udp = service(server(SERVER[4]), protocol=Protocol.UDP)
-    assert site.use(udp) == [udp]
+    assert node.use(udp) == [udp]
     assert (sockets(), tcx_programs()) == (0, [])
 
 
 @pytest.mark.usefixtures("mechanism")
-def test_killed_process_leaves_nothing_attached(site):
-    site.configure("eth0")
+def test_killed_process_leaves_nothing_attached(node):
+    node.configure("eth0")
     qdiscs = run("tc", "qdisc")
     pid = os.fork()
     if pid == 0:
         try:
-            site.read()
+            node.read()
             if sockets() or tcx_programs():
                 signal.raise_signal(signal.SIGKILL)
         finally:
@@ -194,23 +191,23 @@ def test_killed_process_leaves_nothing_attached(site):
 
 
 @pytest.mark.usefixtures("mechanism")
-def test_local_client_of_a_dr_service_is_counted_but_a_path_check_is_not(site):
+def test_local_client_of_a_dr_service_is_counted_but_a_path_check_is_not(node):
     run("ip", f"address add {LOCAL[4]}/24 dev eth0", f"route add {VIRTUAL[4]} via {SERVER[4]} dev eth0 onlink")
     run("ip", f"neighbour add {SERVER[4]} lladdr {SERVER_MAC} dev eth0")
-    site.use(service(server(SERVER[4], forwarding=Forwarding.DR)))
+    node.use(service(server(SERVER[4], forwarding=Forwarding.DR)))
     path_check = tcp.encode(tcp.Segment(Endpoint(LOCAL[4], 1000), Endpoint(VIRTUAL[4], 80), tcp.SYN, 1), TTL)
     with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, 0) as sock:
         sock.sendto(path_check, ("eth0", tcp.ETHERTYPES[4], 0, 0, bytes.fromhex(SERVER_MAC.replace(":", ""))))
     with socket.socket() as client:
         client.setblocking(False)
         client.connect_ex((VIRTUAL[4], 80))
-        wait_until(lambda: site.read()[0].clients.arrived, 10, "the SYN is counted")
-    assert site.read()[0].clients == ClientOutcomes(1, 1, 0)
-    site.age(3000)
-    assert site.counters() == [Handshakes(failed=1)]
+        wait_until(lambda: node.read()[0].clients.arrived, 10, "the SYN is counted")
+    assert node.read()[0].clients == ClientOutcomes(1, 1, 0)
+    node.age(3000)
+    assert node.counters() == [Handshakes(failed=1)]
 
 
-def test_doctor_names_the_local_clients_only_on_a_kernel_without_tcx(mechanism, site):  # noqa: F811 - the imported fixture
+def test_doctor_names_the_local_clients_only_on_a_kernel_without_tcx(mechanism, node):  # noqa: F811 - the imported fixture
     assert ["run on this node" in note for note in observer.limitations()] == ([] if mechanism == "tcx" else [True])
 
 
@@ -224,22 +221,22 @@ def add_link(arguments):
 
 
 @pytest.mark.usefixtures("mechanism")
-def test_vlan_of_a_bond_is_observed_only_on_the_bond(site):
+def test_vlan_of_a_bond_is_observed_only_on_the_bond(node):
     add_link(f"bond0 address {NODE_MAC} type bond")
     add_link("vlan7 link bond0 type vlan id 7")
     run("ip", "link set eth0 down", "link set eth0 master bond0", "link set bond0 up", "link set vlan7 up")
-    site.configure("vlan7")
-    site.assert_refusal_is_counted_once(vlan=7)
+    node.configure("vlan7")
+    node.assert_refusal_is_counted_once(vlan=7)
     assert (tcx_programs("eth0"), tcx_programs("vlan7")) == ([], [])
     assert sockets() <= 1
 
 
 @pytest.mark.usefixtures("mechanism")
 @pytest.mark.parametrize("setting", ["ethtool -K eth0 txvlan off", "ip link set vlan7 type vlan reorder_hdr off"])
-def test_vlan_tag_that_the_kernel_inserts_into_the_frame_is_skipped(site, setting):
+def test_vlan_tag_that_the_kernel_inserts_into_the_frame_is_skipped(node, setting):
     add_link("vlan7 link eth0 up type vlan id 7")
     run("ip", "address add 192.0.2.1/32 dev eth0")  # otherwise the VLAN is observed instead of the veth
     name, *arguments = setting.split()
     subprocess.run([program(name), *arguments], check=True)
-    site.configure("vlan7")
-    site.assert_refusal_is_counted_once(vlan=7)
+    node.configure("vlan7")
+    node.assert_refusal_is_counted_once(vlan=7)

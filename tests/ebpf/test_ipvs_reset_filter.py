@@ -193,7 +193,7 @@ def test_ingress_qdisc_is_left_alone(loaded):
 
 
 @pytest.mark.usefixtures("_without_tcx")
-def test_filter_is_attached_only_around_an_expected_takeover(monkeypatch):
+async def test_filter_is_attached_only_around_an_expected_takeover(monkeypatch):
     monkeypatch.setattr(filter_window, "TAKEOVER_S", 0.3)
     context, events = Context(), []
     context.extensions = frozenset([Extension.RESET_FILTER, Extension.RESET_FILTER_QDISC])
@@ -202,18 +202,14 @@ def test_filter_is_attached_only_around_an_expected_takeover(monkeypatch):
     reset_filter.interfaces = frozenset({"lo", "missing"})
     server = ServerState(server=ServerEntry(endpoint=Endpoint("192.0.2.1", 80), forwarding=Forwarding.DR))
     reset_filter.services = [ServiceState(service=ServiceEntry(key=ServiceKey(Protocol.TCP, WEB)), servers=(server,))]
-
-    async def scenario():
-        await reset_filter.update()
-        assert qdiscs() == []
-        reset_filter.expect_takeover(time.monotonic() + filter_window.LEAD_S + 0.05)
-        # An interface drops all its packets while the kernel adds a qdisc, so none is sent before the filter exists.
-        await async_wait_until(lambda: "relevo" in shell("tc filter show dev lo egress"), 10)
-        assert not arrives(WEB.address, 80, 1, RST)
-        await async_wait_until(lambda: not qdiscs(), 10)
-        await reset_filter.close()
-
-    asyncio.run(scenario())
+    await reset_filter.update()
+    assert qdiscs() == []
+    reset_filter.expect_takeover(time.monotonic() + filter_window.LEAD_S + 0.05)
+    # An interface drops all its packets while the kernel adds a qdisc, so none is sent before the filter exists.
+    await async_wait_until(lambda: "relevo" in shell("tc filter show dev lo egress"), 10)
+    assert not arrives(WEB.address, 80, 1, RST)
+    await async_wait_until(lambda: not qdiscs(), 10)
+    await reset_filter.close()
     assert events == []
 
 

@@ -8,7 +8,6 @@ import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
-from pathlib import Path
 
 import pytest
 from scapy.layers.inet import ICMP, IP, UDP
@@ -18,14 +17,24 @@ from scapy.layers.inet6 import (
     IPv6,
 )
 
-from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.refusals import Kind
 from tests.ebpf import packets as p
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client
-from tests.ebpf.rig import ADDRESS_FAMILY, IP_MTU_DISCOVER, PAYLOAD, Network, Plane, Servers, add_address, socket_type
+from tests.ebpf.rig import (
+    ADDRESS_FAMILY,
+    FORWARDING_ON,
+    IP_MTU_DISCOVER,
+    PAYLOAD,
+    DirectorNetwork,
+    Plane,
+    Servers,
+    add_addresses,
+    socket_type,
+)
+from tests.support.network import Host
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize(("front", "back"), [(6, 4), (4, 6)], ids=["IPv6-to-IPv4", "IPv4-to-IPv6"])
@@ -102,13 +111,13 @@ def test_xdp_leaves_the_packet_to_tc(director, front, back):
 
 @contextlib.contextmanager
 def connected(
-    network: Network, plane: Plane, protocol, front, back, client="client", server="servers"
+    network: DirectorNetwork, plane: Plane, protocol, front, back, client="client", server="servers"
 ) -> Iterator[socket.socket]:
     """Yield a client of a service with one echo server. If ``server`` is empty, nothing listens on the server's port."""
     key = ServiceKey(protocol, Endpoint(VIRTUAL[front], next(ports)))
     endpoint = Endpoint((LOCAL if server == "director" else SERVER)[back], next(ports))
     entry = ServerEntry(endpoint=endpoint, forwarding=Forwarding.FULLNAT)
-    assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
+    plane.serve(key, entry)
     with (
         contextlib.closing(Servers(network, server or "servers", {})) as servers,
         network.socket(client, socket_type(protocol), ADDRESS_FAMILY[front]) as sock,
@@ -176,30 +185,19 @@ IP_PMTUDISC_OMIT, SO_RCVBUFFORCE, UDP_SEGMENT = 5, 33, 103
 
 
 @pytest.fixture(scope="module")
-def remote(network: Network) -> Iterator[NetworkNamespaces]:
-    """A namespace ``remote`` behind ``client``, which routes to it with an MTU of 1000 for IPv4 and 1280 for IPv6."""
-    with contextlib.closing(NetworkNamespaces()) as namespaces:
-        namespaces.create("remote")
-        with network.inside("client"), netlink() as ip:
-            ip.link("add", ifname="remote", kind="veth", peer={"ifname": "eth0", "net_ns_fd": namespaces.descriptor("remote")})
-            bring_up(ip, "remote")
-            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-            Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1")
-        with namespaces.inside("remote"), netlink() as ip:
-            bring_up(ip, "eth0")
-            await_carrier(ip, "eth0")
-        for version, prefix, host, mtu in ((4, 24, 32, 1000), (6, 64, 128, 1280)):
-            router = REMOTE[version][:-1] + "1"
-            with network.inside("client"), netlink() as ip:
-                link = index_of(ip, "remote")
-                add_address(ip, link, router, prefix)
-                ip.route("add", dst=f"{REMOTE[version]}/{host}", oif=link, metrics={"mtu": mtu, "lock": 1 << 2})
-            with namespaces.inside("remote"), netlink() as ip:
-                add_address(ip, index_of(ip, "eth0"), REMOTE[version], prefix)
-                ip.route("add", dst=f"{VIRTUAL[version]}/{host}", gateway=router)
-            with network.inside("director"), netlink() as ip:
-                ip.route("add", dst=f"{REMOTE[version]}/{host}", gateway=p.GATEWAY[version])
-        yield namespaces
+def remote(network: DirectorNetwork) -> Host:
+    """A host behind ``client``, which routes to it with an MTU of 1000 for IPv4 and 1280 for IPv6."""
+    host = network.add_host("remote")
+    network.client.add_veth("remote", host, "eth0")
+    network.client.set_sysctls(FORWARDING_ON)
+    for version, length, mtu in ((4, 24, 1000), (6, 64, 1280)):
+        router = REMOTE[version][:-1] + "1"
+        add_addresses(network.client, "remote", f"{router}/{length}")
+        network.client.ip(f"route add {REMOTE[version]} dev remote mtu lock {mtu}")
+        add_addresses(host, "eth0", f"{REMOTE[version]}/{length}")
+        host.ip(f"route add {VIRTUAL[version]} via {router}")
+        network.director.ip(f"route add {REMOTE[version]} via {p.GATEWAY[version]}")
+    return host
 
 
 @contextlib.contextmanager
@@ -207,13 +205,10 @@ def remote_flow(network, remote, plane, protocol, front, back) -> Iterator[tuple
     """Yield the connected sockets of a remote client and of its server. An IPv4 server clears DF and ignores ICMP errors."""
     key = ServiceKey(protocol, Endpoint(VIRTUAL[front], next(ports)))
     entry = ServerEntry(endpoint=Endpoint(SERVER[back], next(ports)), forwarding=Forwarding.FULLNAT)
-    assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
-    with network.inside("servers"):
-        Path("/proc/sys/net/ipv4/route/flush").write_text("1")  # the path MTUs of earlier tests
+    plane.serve(key, entry)
+    network.servers.set_sysctls({"ipv4/route/flush": 1})  # the path MTUs of earlier tests
     with contextlib.ExitStack() as stack:
-        with remote.inside("remote"):
-            client = stack.enter_context(socket.socket(ADDRESS_FAMILY[front], socket_type(protocol)))
-        client.settimeout(5)
+        client = stack.enter_context(network.socket(remote.name, socket_type(protocol), ADDRESS_FAMILY[front]))
         server = stack.enter_context(network.socket("servers", socket_type(protocol), ADDRESS_FAMILY[back]))
         if back == 4:
             server.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_OMIT)

@@ -38,6 +38,7 @@ from relevo.planes.ebpf.layout import (
     port_from_network,
 )
 from relevo.planes.ebpf.table import Table
+from relevo.planes.user_space_server import folded
 from relevo.schedulers import destination_hash
 from relevo.schedulers.maglev import MaglevHash
 from relevo.schedulers.source_hash import SourceHash, hash32
@@ -489,15 +490,6 @@ class Candidate:
     @property
     def hash_key(self) -> tuple[int, int]:
         return folded(self.address), SERVER_PORT
-
-
-def folded(address: str) -> int:
-    data = ip_address(address).packed
-    words = [int.from_bytes(data[i : i + 4], "big") for i in range(0, len(data), 4)]
-    total = 0
-    for word in words:
-        total ^= word
-    return total
 
 
 WEIGHTS = {"one": [1], "equal": [1, 1, 1], "uneven": [5, 1, 3, 7], "one-quiesced": [5, 0, 3, 7], "all-quiesced": [0, 0]}

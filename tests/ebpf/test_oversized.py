@@ -19,7 +19,7 @@ from scapy.packet import Packet
 
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddService, ServerEntry, ServiceEntry
 from tests.ebpf.packets import ETH_P_ALL, families
 from tests.ebpf.rig import (
     ADDRESS_FAMILY,
@@ -29,10 +29,12 @@ from tests.ebpf.rig import (
     PAYLOAD,
     VIRTUAL,
     VIRTUAL_6,
-    Network,
+    DirectorNetwork,
     Plane,
+    temporary,
 )
 from tests.forked import errno_of
+from tests.support.network import Host
 from tests.support.socket_thread import socket_thread
 from tests.support.waiting import wait_until
 
@@ -50,31 +52,25 @@ ports = count(20_000)
 orders = pytest.mark.parametrize("order", list(permutations(range(3))), ids=lambda order: "".join(map(str, order)))
 
 
-class UdpFlow:
+class UdpFlow(contextlib.ExitStack):
     """A UDP service with one server, a socket at each end, and a flow that a small datagram has opened."""
 
-    def __init__(self, network: Network, plane: Plane, family: int, method: Forwarding = NAT, address: str = "") -> None:
-        self.network, self.family = network, family
+    def __init__(self, network: DirectorNetwork, plane: Plane, family: int, method: Forwarding = NAT, address: str = "") -> None:
+        super().__init__()
+        self.family = family
         self.port, self.client_port = next(ports), next(ports)
         key = ServiceKey(Protocol.UDP, Endpoint(SERVICE[family], self.port))
         endpoint = Endpoint(address or SERVER[family], self.port if method is TUN else SERVER_PORT)
         entry = ServerEntry(endpoint=endpoint, forwarding=method)
-        assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
-        self.server = network.socket("servers", socket.SOCK_DGRAM, ADDRESS_FAMILY[family])
+        plane.serve(key, entry)
+        self.server = self.enter_context(network.socket("servers", socket.SOCK_DGRAM, ADDRESS_FAMILY[family]))
         self.server.bind((SERVICE[family] if method is TUN else SERVER[family], endpoint.port))
-        self.client = network.socket("client", socket.SOCK_DGRAM, ADDRESS_FAMILY[family])
+        self.client = self.enter_context(network.socket("client", socket.SOCK_DGRAM, ADDRESS_FAMILY[family]))
         self.client.bind((CLIENT[family], self.client_port))
         self.client.connect((SERVICE[family], self.port))
         self.client.send(b"open")
         opened, self.peer = self.server.recvfrom(100)
         assert opened == b"open"
-
-    def __enter__(self) -> UdpFlow:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.server.close()
-        self.client.close()
 
     def datagram(self, payload: bytes = PAYLOAD) -> Packet:
         """Build a datagram from the client."""
@@ -99,12 +95,12 @@ def split_fragments(packet: Packet) -> list[Packet]:
     return list(fragment(packet, 1400) if isinstance(packet, IP) else fragment6(packet, 1450))
 
 
-def mac(network: Network, namespace: str, interface: str) -> str:
+def mac(network: DirectorNetwork, namespace: str, interface: str) -> str:
     with network.inside(namespace), netlink() as ip:
         return str(ip.get_links(index_of(ip, interface))[0].get_attr("IFLA_ADDRESS"))
 
 
-def send_frames(network: Network, namespace: str, packets: Sequence[Packet]) -> None:
+def send_frames(network: DirectorNetwork, namespace: str, packets: Sequence[Packet]) -> None:
     """Send raw frames with complete checksums to the director."""
     director = mac(network, "director", {"client": "outside", "servers": "inside"}[namespace])
     with network.inside(namespace), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
@@ -114,7 +110,7 @@ def send_frames(network: Network, namespace: str, packets: Sequence[Packet]) -> 
 
 
 @contextlib.contextmanager
-def capture_at_client(network: Network) -> Iterator[socket.socket]:
+def capture_at_client(network: DirectorNetwork) -> Iterator[socket.socket]:
     """Yield a packet socket that captures every frame that reaches the client."""
     with network.inside("client"):
         wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
@@ -142,7 +138,7 @@ def sources(wire: socket.socket) -> set[str]:
 @orders
 @pytest.mark.parametrize("method", [NAT, FULLNAT], ids=lambda method: method.value)
 def test_fragments_arrive_in_any_order(
-    network: Network, plane: Plane, family: int, method: Forwarding, order: tuple[int, ...]
+    network: DirectorNetwork, plane: Plane, family: int, method: Forwarding, order: tuple[int, ...]
 ) -> None:
     with UdpFlow(network, plane, family, method) as flow, capture_at_client(network) as wire:
         parts = split_fragments(flow.datagram())
@@ -155,7 +151,7 @@ def test_fragments_arrive_in_any_order(
 
 
 @families
-def test_server_fragments_without_the_first_do_not_leak_its_address(network: Network, plane: Plane, family: int) -> None:
+def test_server_fragments_without_the_first_do_not_leak_its_address(network: DirectorNetwork, plane: Plane, family: int) -> None:
     with UdpFlow(network, plane, family) as flow, capture_at_client(network) as wire:
         before = plane.reasons().get("again_held", 0)
         send_frames(network, "servers", split_fragments(flow.reply())[1:])
@@ -169,12 +165,11 @@ def test_server_fragments_without_the_first_do_not_leak_its_address(network: Net
 
 
 @contextlib.contextmanager
-def decapsulating(network: Network, address: str) -> Iterator[None]:
+def decapsulating(network: DirectorNetwork, address: str) -> Iterator[None]:
     """Run a tunnel endpoint on a server, which passes inner packets to the server's stack. The kernel does not complete a partial
     checksum of the inner packet, so the checksum is cleared.
     """
-    with network.inside("servers"), netlink() as ip:
-        ip.addr("add", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
+    with network.inside("servers"):
         outer = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP)
         inner = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
     outer.bind((address, 0))
@@ -186,16 +181,14 @@ def decapsulating(network: Network, address: str) -> Iterator[None]:
                     packet[26:28] = bytes(2)
                 inner.sendto(packet, (VIRTUAL, 0))
 
-    try:
-        with inner, socket_thread(outer, decapsulate):
-            yield
-    finally:
-        with network.inside("servers"), netlink() as ip:
-            ip.addr("del", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
+    with temporary(network.servers, "address", f"{VIRTUAL}/32 dev lo"), inner, socket_thread(outer, decapsulate):
+        yield
 
 
 @pytest.mark.parametrize("length", [1472, 4000], ids=["whole", "fragments"])
-def test_a_datagram_too_big_for_a_tunnel_arrives_if_it_may_be_fragmented(network: Network, plane: Plane, length: int) -> None:
+def test_a_datagram_too_big_for_a_tunnel_arrives_if_it_may_be_fragmented(
+    network: DirectorNetwork, plane: Plane, length: int
+) -> None:
     payload = (PAYLOAD * 2)[:length]
     with decapsulating(network, "10.2.0.14"), UdpFlow(network, plane, 4, TUN, "10.2.0.14") as flow:
         packet = flow.datagram(payload)
@@ -203,7 +196,7 @@ def test_a_datagram_too_big_for_a_tunnel_arrives_if_it_may_be_fragmented(network
         assert flow.server.recv(1 << 16) == payload
 
 
-def test_a_datagram_with_a_partial_checksum_is_fragmented(network: Network, plane: Plane) -> None:
+def test_a_datagram_with_a_partial_checksum_is_fragmented(network: DirectorNetwork, plane: Plane) -> None:
     """The sender is on the same host. The kernel would complete the checksum over only one fragment."""
     with network.low_mtu(SERVER[4], "inside", 1000), UdpFlow(network, plane, 4) as flow:
         flow.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
@@ -212,20 +205,16 @@ def test_a_datagram_with_a_partial_checksum_is_fragmented(network: Network, plan
 
 
 @families
-def test_oversized_datagram_with_df_returns_an_error_to_the_sender(network: Network, plane: Plane, family: int) -> None:
-    set_mtu(network, [("director", "inside")], 1400)
-    try:
-        with UdpFlow(network, plane, family) as flow:
-            level, option = (socket.IPPROTO_IP, IP_MTU_DISCOVER) if family == 4 else (socket.IPPROTO_IPV6, 23)
-            flow.client.setsockopt(level, option, IP_PMTUDISC_DO)
-            flow.client.send(PAYLOAD[:1440])
-            wait_until(lambda: errno_of(flow.client.send, PAYLOAD[:1440]) == errno.EMSGSIZE, 5, "send fails")
-    finally:
-        set_mtu(network, [("director", "inside")], 1500)
+def test_oversized_datagram_with_df_returns_an_error_to_the_sender(network: DirectorNetwork, plane: Plane, family: int) -> None:
+    with changed_mtu(network.director, "inside", 1400), UdpFlow(network, plane, family) as flow:
+        level, option = (socket.IPPROTO_IP, IP_MTU_DISCOVER) if family == 4 else (socket.IPPROTO_IPV6, 23)
+        flow.client.setsockopt(level, option, IP_PMTUDISC_DO)
+        flow.client.send(PAYLOAD[:1440])
+        wait_until(lambda: errno_of(flow.client.send, PAYLOAD[:1440]) == errno.EMSGSIZE, 5, "send fails")
 
 
 @contextlib.contextmanager
-def without_offload(network: Network) -> Iterator[None]:
+def without_offload(network: DirectorNetwork) -> Iterator[None]:
     """Turn off checksum offload on the director's interface to the client, so that the kernel computes the checksums."""
     set_checksums, ethtool = 0x17, 0x8946
 
@@ -243,7 +232,9 @@ def without_offload(network: Network) -> Iterator[None]:
 
 @families
 @pytest.mark.parametrize("length", [0, 1, 500, 519, 520, 521, 1184, 1185, 1400])
-def test_an_error_that_quotes_a_partial_checksum_is_correct(network: Network, plane: Plane, family: int, length: int) -> None:
+def test_an_error_that_quotes_a_partial_checksum_is_correct(
+    network: DirectorNetwork, plane: Plane, family: int, length: int
+) -> None:
     """A sender on the same host leaves its checksum partial. The client discards an ICMP error with a wrong checksum."""
     key = ServiceKey(Protocol.UDP, Endpoint(SERVICE[family], next(ports)))
     assert plane.apply(AddService(ServiceEntry(key=key))) == []
@@ -254,19 +245,21 @@ def test_an_error_that_quotes_a_partial_checksum_is_correct(network: Network, pl
             client.recv(1)
 
 
-def test_jumbo_frame_is_fragmented_for_a_server_with_a_smaller_mtu(network: Network, plane: Plane) -> None:
-    ends = (("client", "eth0"), ("director", "outside"))
+def test_jumbo_frame_is_fragmented_for_a_server_with_a_smaller_mtu(network: DirectorNetwork, plane: Plane) -> None:
+    with (
+        UdpFlow(network, plane, 4) as flow,
+        changed_mtu(network.client, "eth0", 9000),
+        changed_mtu(network.director, "outside", 9000),
+    ):
+        payload = (PAYLOAD * 3)[:8972]
+        send_frames(network, "client", [flow.datagram(payload)])
+        assert flow.server.recv(1 << 16) == payload
+
+
+@contextlib.contextmanager
+def changed_mtu(host: Host, interface: str, mtu: int) -> Iterator[None]:
+    host.ip(f"link set {interface} mtu {mtu}")
     try:
-        with UdpFlow(network, plane, 4) as flow:
-            set_mtu(network, ends, 9000)
-            payload = (PAYLOAD * 3)[:8972]
-            send_frames(network, "client", [flow.datagram(payload)])
-            assert flow.server.recv(1 << 16) == payload
+        yield
     finally:
-        set_mtu(network, ends, 1500)
-
-
-def set_mtu(network: Network, ends: Sequence[tuple[str, str]], mtu: int) -> None:
-    for namespace, interface in ends:
-        with network.inside(namespace), netlink() as ip:
-            ip.link("set", index=index_of(ip, interface), mtu=mtu)
+        host.ip(f"link set {interface} mtu 1500")

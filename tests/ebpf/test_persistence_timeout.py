@@ -23,11 +23,6 @@ def template_state(director: Director) -> tuple[int, float]:
     return template.control, director.expires_in(template)
 
 
-@pytest.fixture
-def importer(director: Director) -> SyncImport:
-    return SyncImport(director.instance, director.table)
-
-
 @pytest.mark.parametrize(("last_segment", "remaining_s"), [("R", TIMEOUT_S - 30), ("FA", TIMEOUT_S - 30), ("A", TIMEOUT_S)])
 def test_timeout_starts_at_the_close_or_at_the_deletion_of_an_open_connection(
     director: Director, last_segment: str, remaining_s: int

@@ -5,8 +5,8 @@ servers' network.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
-import platform
 import socket
 import subprocess
 import sys
@@ -17,25 +17,32 @@ from pathlib import Path
 import pytest
 
 from relevo.errors import PlaneError
-from relevo.lab.namespaces import index_of, netlink
+from relevo.host.running_kernel import kernel_version
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
+from relevo.model.service_table import EditServer, ServerEntry
 from relevo.planes.ebpf import netfilter
 from relevo.planes.ebpf.layout import signed
 from relevo.planes.ebpf.plane import EbpfPlane
-from relevo.wire.netlink.traffic_control import INGRESS
 from tests.ebpf.packets import Director
-from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, marking_program, running, socket_type
+from tests.ebpf.rig import (
+    PORT,
+    VIRTUAL,
+    VIRTUAL_6,
+    DirectorNetwork,
+    Plane,
+    Servers,
+    add_marking_filter,
+    running,
+    socket_type,
+    temporary,
+)
+from tests.support.network import NO_ARP_FOR_LOOPBACK
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
 
-def serve(plane: Plane, key: ServiceKey, *servers: ServerEntry) -> None:
-    assert plane.apply(AddService(ServiceEntry(key=key, scheduler="rr")), *(AddServer(key, server) for server in servers)) == []
-
-
-def request(network: Network, namespace: str, key: ServiceKey, size: int = 0) -> str:
+def request(network: DirectorNetwork, namespace: str, key: ServiceKey, size: int = 0) -> str:
     """Connect, exchange ``size`` bytes, and return the server's greeting: its name and the client address that it saw."""
     family = socket.AF_INET6 if ":" in key.endpoint.address else socket.AF_INET
     with network.socket(namespace, socket_type(key.protocol), family) as sock:
@@ -58,7 +65,7 @@ def request(network: Network, namespace: str, key: ServiceKey, size: int = 0) ->
 )
 @pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.FULLNAT])
 def test_nat_shows_the_client_address_and_fullnat_the_director_address(
-    network: Network,
+    network: DirectorNetwork,
     plane: Plane,
     servers: Servers,
     protocol: Protocol,
@@ -68,60 +75,51 @@ def test_nat_shows_the_client_address_and_fullnat_the_director_address(
     forwarding: Forwarding,
 ) -> None:
     key = ServiceKey(protocol, Endpoint(virtual, 90))
-    serve(plane, key, ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding))
+    plane.serve(key, ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding))
     seen = client if forwarding is Forwarding.NAT else server.rsplit(".", 1)[0] + ".1" if "." in server else "fd00:2::1"
     for size in (1, 1000, 200_000 if protocol is Protocol.TCP else 1200):
         assert request(network, "client", key, size) == f"A {seen}"
 
 
-def test_direct_routing_reaches_a_server_that_has_the_vip(network: Network, plane: Plane) -> None:
-    with network.inside("servers"), netlink() as ip:
-        for name, value in (("arp_ignore", "1"), ("arp_announce", "2")):
-            Path(f"/proc/sys/net/ipv4/conf/all/{name}").write_text(value)
-        ip.addr("add", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
-        ip.route("add", dst="10.1.0.2/32", gateway="10.3.0.1")  # replies go directly to the client
-    own = Servers(network, addresses={"D": VIRTUAL})
-    try:
+def test_direct_routing_reaches_a_server_that_has_the_vip(network: DirectorNetwork, plane: Plane) -> None:
+    network.servers.set_sysctls(NO_ARP_FOR_LOOPBACK)
+    with (
+        temporary(network.servers, "address", f"{VIRTUAL}/32 dev lo"),
+        temporary(network.servers, "route", "10.1.0.2 via 10.3.0.1"),  # replies go directly to the client
+        contextlib.closing(Servers(network, addresses={"D": VIRTUAL})),
+    ):
         for protocol in (Protocol.TCP, Protocol.UDP):
             key = ServiceKey(protocol, Endpoint(VIRTUAL, PORT))
-            serve(plane, key, ServerEntry(endpoint=Endpoint("10.2.0.14", PORT), forwarding=Forwarding.DR))
+            plane.serve(key, ServerEntry(endpoint=Endpoint("10.2.0.14", PORT), forwarding=Forwarding.DR))
             assert request(network, "client", key, 1000) == "D 10.1.0.2"
-    finally:
-        own.close()
-        with network.inside("servers"), netlink() as ip:
-            ip.addr("del", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
-            ip.route("del", dst="10.1.0.2/32", gateway="10.3.0.1")
 
 
 def test_a_client_on_the_servers_own_network_is_served_by_fullnat_and_not_by_nat(
-    network: Network, plane: Plane, servers: Servers
+    network: DirectorNetwork, plane: Plane, servers: Servers
 ) -> None:
-    with network.inside("director"), netlink() as ip:
-        ip.addr("add", index=index_of(ip, "inside"), address="10.2.0.240", prefixlen=32)
     virtual = Endpoint("10.2.0.240", 91)
     key = ServiceKey(Protocol.TCP, virtual)
     entry = ServerEntry(endpoint=Endpoint("10.2.0.11", PORT), forwarding=Forwarding.FULLNAT)
-    try:
-        serve(plane, key, entry)
+    with temporary(network.director, "address", f"{virtual.address}/32 dev inside"):
+        plane.serve(key, entry)
         assert request(network, "neighbour", key, 1000) == "A 10.2.0.1"
         assert plane.apply(EditServer(key, ServerEntry(endpoint=entry.endpoint, forwarding=Forwarding.NAT))) == []
         with network.socket("neighbour") as sock:
             sock.settimeout(1.0)
             with pytest.raises(TimeoutError):
                 sock.connect((virtual.address, virtual.port))
-    finally:
-        with network.inside("director"), netlink() as ip:
-            ip.addr("del", index=index_of(ip, "inside"), address="10.2.0.240", prefixlen=32)
 
 
-def test_closed_plane_keeps_forwarding_and_is_adopted_with_connections_and_counters(network: Network, servers: Servers) -> None:
+def test_closed_plane_keeps_forwarding_and_is_adopted_with_connections_and_counters(
+    network: DirectorNetwork, servers: Servers
+) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, 92))
     with running(network, "survivor") as first:
-        serve(
-            first,
+        first.serve(
             key,
             ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)),
             ServerEntry(endpoint=Endpoint("10.2.0.12", PORT), weight=3),
+            scheduler="rr",
         )
         with network.socket("client") as sock:
             sock.connect((VIRTUAL, 92))
@@ -143,9 +141,9 @@ def test_closed_plane_keeps_forwarding_and_is_adopted_with_connections_and_count
 
 
 @pytest.mark.parametrize("version", [3, 999], ids=["too-old", "newer"])
-def test_pins_of_another_layout_are_replaced(network: Network, version: int) -> None:
+def test_pins_of_another_layout_are_replaced(network: DirectorNetwork, version: int) -> None:
     with running(network, "layout") as previous:
-        serve(previous, ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, 93)), ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
+        previous.serve(ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, 93)), ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
         instance, _ = previous.plane.open()
         instance.settings.version = version
         previous._run(previous.plane.close)
@@ -173,43 +171,28 @@ def test_failed_chown_of_pins_raises_plane_error(tmp_path: Path, monkeypatch: py
         plane.prepare((1, 1))
 
 
-def test_mark_set_by_a_tc_filter_selects_its_service(network: Network, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mark_set_by_a_tc_filter_selects_its_service(
+    network: DirectorNetwork, servers: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Without the netfilter program, the TC program runs after other filters, regardless of what was attached before."""
     monkeypatch.setattr(netfilter, "PROGRAM", "none")
-    program = marking_program(5)
     try:
         with running(network, "marks") as plane:
-            with network.inside("director"), netlink() as ip:
-                outside = index_of(ip, "outside")
             before = attached(plane)
-            by_mark = ServiceKey.of_mark(5)
-            serve(plane, by_mark, ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
+            plane.serve(ServiceKey.of_mark(5), ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
             plane.observe()
             assert attached(plane) == {"tc"}
-            with network.inside("director"), netlink() as ip:
-                ip.tc(
-                    "add-filter",
-                    "bpf",
-                    outside,
-                    parent=INGRESS,
-                    prio=1,
-                    fd=program,
-                    name="mark",
-                    classid=1,
-                    direct_action=True,
-                )
+            add_marking_filter(network.director, "outside", 5)
             address = ServiceKey(Protocol.TCP, Endpoint("10.5.5.5", 99))
             assert request(network, "client", address, 1000) == "A 10.1.0.2"
-            assert before == ({"tcx"} if has_tcx() else {"tc"})
+            assert before == ({"tcx"} if kernel_version() >= (6, 6) else {"tc"})
     finally:
-        os.close(program)
-        with network.inside("director"), netlink() as ip:
-            ip.tc("del", "clsact", index_of(ip, "outside"))
+        network.director.run("tc", "qdisc", "delete", "dev", "outside", "clsact")
 
 
 @pytest.mark.parametrize(("virtual", "own"), [(VIRTUAL, "10.2.0.1"), (VIRTUAL_6, "fd00:2::1")], ids=["v4", "v6"])
 def test_local_server_can_have_its_own_address_and_port(
-    network: Network, plane: Plane, servers: Servers, virtual: str, own: str
+    network: DirectorNetwork, plane: Plane, servers: Servers, virtual: str, own: str
 ) -> None:
     family = socket.AF_INET6 if ":" in own else socket.AF_INET
     key = ServiceKey(Protocol.TCP, Endpoint(virtual, 95))
@@ -218,7 +201,7 @@ def test_local_server_can_have_its_own_address_and_port(
         listener.bind((own, 9000))
         listener.listen()
         plane.observe()  # without TCX, another test's data plane may have replaced the filter
-        serve(plane, key, ServerEntry(endpoint=Endpoint(own, 9000)))
+        plane.serve(key, ServerEntry(endpoint=Endpoint(own, 9000)))
         with network.socket("client", family=family) as client:
             client.connect((virtual, 95))
             accepted, peer = listener.accept()
@@ -253,23 +236,15 @@ def attached(plane: Plane) -> set[str]:
     return {word for note in plane.plane.attachments() for word in note.split(": ")[1].split(" (")[0].split(" and ")} - {"xdp"}
 
 
-def has_tcx() -> bool:
-    return tuple(int(part) for part in platform.release().split(".")[:2]) >= (6, 6)
-
-
-def test_cancelled_call_holds_the_lock_until_its_thread_ends(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cancelled_call_holds_the_lock_until_its_thread_ends(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
     started, go = threading.Event(), threading.Event()
     monkeypatch.setattr(director.table, "observe", lambda: started.set() or go.wait(10))
-
-    async def scenario() -> None:
-        first = asyncio.create_task(director.plane.observe())
-        await asyncio.to_thread(started.wait, 10)
-        first.cancel()
-        second = asyncio.create_task(director.plane.apply(()))
-        await asyncio.wait({second}, timeout=0.2)
-        assert not second.done()
-        go.set()
-        assert await second == []
-        assert first.cancelled()
-
-    asyncio.run(scenario())
+    first = asyncio.create_task(director.plane.observe())
+    await asyncio.to_thread(started.wait, 10)
+    first.cancel()
+    second = asyncio.create_task(director.plane.apply(()))
+    await asyncio.wait({second}, timeout=0.2)
+    assert not second.done()
+    go.set()
+    assert await second == []
+    assert first.cancelled()

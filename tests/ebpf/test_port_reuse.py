@@ -29,6 +29,7 @@ from tests.ebpf.packets import (
     from_server,
     ip,
     server,
+    server_segment,
     syn,
 )
 from tests.ebpf.rig import fill_map
@@ -49,11 +50,6 @@ def to_port(family: int, port: int, flags: str = "S") -> Packet:
     return from_client(ip(CLIENT[family], VIRTUAL[family]) / TCP(sport=CLIENT_PORT, dport=port, flags=flags))
 
 
-def reply(family: int, port: int) -> Packet:
-    """Build the server's reply to a port of the client."""
-    return from_server(ip(SERVER[family], CLIENT[family]) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
-
-
 @families
 def test_one_source_port_for_two_services_that_share_a_server(director: Director, family: int) -> None:
     """The server would see one connection, so the second gets another source port. The client side of both is unchanged."""
@@ -65,8 +61,18 @@ def test_one_source_port_for_two_services_that_share_a_server(director: Director
     assert (client, seen, target) == (CLIENT[family], CLIENT_PORT, SERVER[family])
     assert (again, same_target) == (client, target)
     assert other != seen
-    assert forward(director, reply(family, seen), director.inside) == (VIRTUAL[family], PORT, CLIENT[family], CLIENT_PORT)
-    assert forward(director, reply(family, other), director.inside) == (VIRTUAL[family], OTHER_PORT, CLIENT[family], CLIENT_PORT)
+    assert forward(director, server_segment(family, "SA", seen), director.inside) == (
+        VIRTUAL[family],
+        PORT,
+        CLIENT[family],
+        CLIENT_PORT,
+    )
+    assert forward(director, server_segment(family, "SA", other), director.inside) == (
+        VIRTUAL[family],
+        OTHER_PORT,
+        CLIENT[family],
+        CLIENT_PORT,
+    )
     assert forward(director, to_port(family, OTHER_PORT, "A"))[1] == other
 
 

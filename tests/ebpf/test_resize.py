@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import os
@@ -17,7 +16,7 @@ from relevo.model.service_table import AddServer, AddService, ServerEntry, Servi
 from relevo.planes.ebpf import netfilter, syscall
 from relevo.planes.ebpf.loader import load_or_adopt, resize_maps
 from relevo.planes.ebpf.loader.map_sizes import Sizes
-from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
+from tests.ebpf.rig import PORT, VIRTUAL, DirectorNetwork, Plane, running
 
 TINY = Sizes(connections=1024, services=2, servers=3, server_lists=300, snat_addresses=1)
 LARGER = {"services": 600, "servers": 1200, "server_lists": 1 << 17, "snat_addresses": 300}
@@ -43,7 +42,9 @@ def refuse_tcx(*_: object) -> int:
 
 @pytest.mark.usefixtures("servers")
 @pytest.mark.parametrize("hook", ["tcx", pytest.param("tc", marks=pytest.mark.full)])
-def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypatch: pytest.MonkeyPatch, hook: str) -> None:
+def test_maps_grow_and_keep_connections_and_counters(
+    network: DirectorNetwork, monkeypatch: pytest.MonkeyPatch, hook: str
+) -> None:
     if hook == "tc":
         monkeypatch.setattr(syscall, "link_create", refuse_tcx)
     with running(network, "resize", TINY) as plane, contextlib.ExitStack() as stack:
@@ -67,8 +68,7 @@ def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypat
 
         monkeypatch.setattr(resize_maps, "_commit", connect_after_the_copy)
         plane.plane.prepare_resize(LARGER, (os.geteuid(), os.getegid()))
-        with network.inside("director"):
-            asyncio.run(plane.plane.resize())
+        plane._run(plane.plane.resize)
 
         added = [operation for port in range(1000, 1590) for operation in service(port, "rr")]
         assert plane.apply(*added, *service(82, "mh", Forwarding.FULLNAT, "10.2.0.1", "10.2.0.1")) == []
@@ -80,8 +80,7 @@ def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypat
         assert states[81].traffic.connections == 1
 
         # The next daemon adopts the larger maps, and programs that use them.
-        with network.inside("director"):
-            asyncio.run(plane.plane.close())
+        plane._run(plane.plane.close)
         plane.plane = Plane(network, "resize", TINY).plane
         assert len(plane.observe()) == len(states)
         connect(1589)
@@ -91,7 +90,9 @@ def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypat
 
 
 @pytest.mark.full
-def test_maps_grow_on_a_kernel_that_rejects_the_netfilter_program(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_maps_grow_on_a_kernel_that_rejects_the_netfilter_program(
+    network: DirectorNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
     objects = load_or_adopt.read_objects()
     load_object = load_or_adopt._load_object
 
@@ -104,6 +105,5 @@ def test_maps_grow_on_a_kernel_that_rejects_the_netfilter_program(network: Netwo
     with running(network, "resize", TINY) as plane:
         assert not (plane.path / load_or_adopt.build_directory(objects) / netfilter.PROGRAM).exists()
         plane.plane.prepare_resize(LARGER, (os.geteuid(), os.getegid()))
-        with network.inside("director"):
-            asyncio.run(plane.plane.resize())
+        plane._run(plane.plane.resize)
         assert plane.apply(*service(80, "rr"), *service(81, "rr"), *service(82, "mh")) == []

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.model.service_table import ServerEntry
 from relevo.planes.ebpf import attach
-from tests.ebpf.rig import VIRTUAL, Network, Plane, running
+from tests.ebpf.rig import VIRTUAL, DirectorNetwork, Plane, running
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
@@ -26,7 +26,7 @@ Connection = tuple[socket.socket, socket.socket]
 
 
 @contextlib.contextmanager
-def connected(network: Network, plane: Plane) -> Iterator[list[Connection]]:
+def connected(network: DirectorNetwork, plane: Plane) -> Iterator[list[Connection]]:
     """Open one connection to each service."""
     with contextlib.ExitStack() as stack:
         listener = stack.enter_context(network.socket("servers"))
@@ -36,7 +36,7 @@ def connected(network: Network, plane: Plane) -> Iterator[list[Connection]]:
         for port, forwarding in SERVICES.items():
             key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, port))
             server = ServerEntry(endpoint=SERVER, forwarding=forwarding)
-            assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, server)) == []
+            plane.serve(key, server)
             client = stack.enter_context(network.socket("client"))
             client.connect((VIRTUAL, port))
             connections.append((client, stack.enter_context(listener.accept()[0])))
@@ -54,7 +54,7 @@ def has_retransmitted(sock: socket.socket) -> bool:
 
 @pytest.mark.parametrize("hook", ["tcx", "tc"])
 def test_data_that_is_sent_during_a_restart_arrives_after_it(
-    network: Network, monkeypatch: pytest.MonkeyPatch, hook: str
+    network: DirectorNetwork, monkeypatch: pytest.MonkeyPatch, hook: str
 ) -> None:
     if hook == "tc":
         monkeypatch.setattr(attach, "TCX_INGRESS", 9999)
@@ -73,7 +73,7 @@ def test_data_that_is_sent_during_a_restart_arrives_after_it(
         assert list((plane.path / "links").glob(f"*{attach.STOPPED}*")) == []
 
 
-def test_nothing_is_dropped_after_the_time_limit(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_dropped_after_the_time_limit(network: DirectorNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attach, "RESTART_S", 0.3)
     with running(network, "restart") as plane, connected(network, plane) as connections:
         stop_for_restart(plane)
@@ -86,7 +86,7 @@ def test_nothing_is_dropped_after_the_time_limit(network: Network, monkeypatch: 
         plane.observe()
 
 
-def test_no_program_stays_if_there_are_no_connections(network: Network) -> None:
+def test_no_program_stays_if_there_are_no_connections(network: DirectorNetwork) -> None:
     with running(network, "restart") as plane:
         stop_for_restart(plane)
         assert list((plane.path / "links").iterdir()) == []

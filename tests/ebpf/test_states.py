@@ -20,14 +20,12 @@ from tests.ebpf.packets import (
     PORT,
     REDIRECT,
     SERVER,
-    SERVER_PORT,
     VIRTUAL,
     Director,
     datagram,
     from_client,
-    from_server,
-    ip,
     server,
+    server_segment,
     syn,
 )
 
@@ -106,7 +104,7 @@ def cell_name(cell: tuple[bool, str, TcpState, str, TcpState]) -> str:
 
 def segment(view: str, flags: str, family: int = 4) -> Packet:
     if view is OUTPUT:
-        return from_server(ip(SERVER[family], CLIENT[family]) / TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags=flags))
+        return server_segment(family, flags)
     return syn(family, flags=flags)
 
 

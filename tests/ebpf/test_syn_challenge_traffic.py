@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import socket
-import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from relevo.host.running_kernel import netfilter_unavailable_reason
-from relevo.lab.namespaces import netlink
 from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, EditService, ServerEntry, ServiceEntry
-from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers
+from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, DirectorNetwork, Plane, Servers, add_addresses
+from tests.support.network import FORWARDING
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 FIREWALL = """
@@ -48,7 +46,12 @@ def clear_verified_clients(plane: Plane) -> Iterator[None]:
 
 
 def serve(
-    network: Network, plane: Plane, virtual: str, server: str, forwarding: Forwarding = Forwarding.NAT, client: str = "client"
+    network: DirectorNetwork,
+    plane: Plane,
+    virtual: str,
+    server: str,
+    forwarding: Forwarding = Forwarding.NAT,
+    client: str = "client",
 ) -> Endpoint:
     """Add a service with the SYN challenge. Connect once before, as neighbour resolution in a new network takes 1 or 2 s."""
     key = ServiceKey(Protocol.TCP, Endpoint(virtual, 90))
@@ -60,7 +63,7 @@ def serve(
     return key.endpoint
 
 
-def retransmissions(network: Network, namespace: str, to: Endpoint) -> int:
+def retransmissions(network: DirectorNetwork, namespace: str, to: Endpoint) -> int:
     """Connect, and return how often the client has repeated its SYN. Unlike the duration, this does not depend on load."""
     with network.socket(namespace, family=socket.AF_INET6 if ":" in to.address else socket.AF_INET) as sock:
         sock.connect((to.address, to.port))
@@ -71,7 +74,7 @@ def retransmissions(network: Network, namespace: str, to: Endpoint) -> int:
 @pytest.mark.parametrize(("virtual", "server"), [(VIRTUAL, "10.2.0.11"), (VIRTUAL_6, "fd00:2::11")], ids=["v4", "v6"])
 @pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.FULLNAT])
 def test_a_new_client_is_served_within_its_first_retransmission_and_then_at_once(
-    network: Network, plane: Plane, servers: Servers, virtual: str, server: str, forwarding: Forwarding
+    network: DirectorNetwork, plane: Plane, servers: Servers, virtual: str, server: str, forwarding: Forwarding
 ) -> None:
     to = serve(network, plane, virtual, server, forwarding)
     assert [retransmissions(network, "client", to) for _ in range(2)] == [1, 0]
@@ -81,25 +84,24 @@ def test_a_new_client_is_served_within_its_first_retransmission_and_then_at_once
 
 
 @pytest.fixture
-def home(network: Network) -> Iterator[str]:
+def home(network: DirectorNetwork) -> Iterator[str]:
     """A host behind the client, which is its gateway and firewall."""
-    network.add_host("home")
-    network.add_veth("home", "eth0", "client", "home")
-    network._add_addresses("home", "eth0", "192.168.7.2/24")
-    network._add_addresses("client", "home", "192.168.7.1/24")
-    with network.inside("home"), netlink() as ip:
-        ip.route("add", dst="default", gateway="192.168.7.1")
-    with network.inside("client"):
-        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-        if subprocess.run(["nft", "-f", "-"], input=FIREWALL, text=True, check=False, stderr=subprocess.DEVNULL).returncode:
-            pytest.skip("this kernel has no connection tracking")
-    yield "home"
-    with network.inside("client"):
-        subprocess.run(["nft", "flush", "ruleset"], check=True)
+    host = network.add_host("home")
+    host.add_veth("eth0", network.client, "home")
+    add_addresses(host, "eth0", "192.168.7.2/24")
+    add_addresses(network.client, "home", "192.168.7.1/24")
+    host.ip("route add default via 192.168.7.1")
+    network.client.set_sysctls(FORWARDING)
+    try:
+        network.client.run("nft", "-f", "-", stdin=FIREWALL)
+    except AssertionError:
+        pytest.skip("this kernel has no connection tracking")
+    yield host.name
+    network.client.run("nft", "flush", "ruleset")
 
 
 def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
-    network: Network, plane: Plane, servers: Servers, home: str
+    network: DirectorNetwork, plane: Plane, servers: Servers, home: str
 ) -> None:
     to = serve(network, plane, VIRTUAL, "10.2.0.11", client=home)
     assert retransmissions(network, home, to) == 1
@@ -109,21 +111,20 @@ def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
 
 
 @pytest.mark.skipif(bool(netfilter_unavailable_reason()), reason="this kernel cannot run netfilter BPF programs")
-def test_challenge_precedes_the_directors_firewall_which_still_applies(network: Network, plane: Plane, servers: Servers) -> None:
+def test_challenge_precedes_the_directors_firewall_which_still_applies(
+    network: DirectorNetwork, plane: Plane, servers: Servers
+) -> None:
     rules = "table inet own {{\nchain in {{ type filter hook input priority filter; ip saddr 10.1.0.2 {}; }}\n}}\n"
-    with network.inside("director"):
-        subprocess.run(["nft", "-f", "-"], input=rules.format("accept"), text=True, check=True)
+    network.director.run("nft", "-f", "-", stdin=rules.format("accept"))
     try:
         plane.observe()
         to = serve(network, plane, VIRTUAL, "10.2.0.11")
         assert [retransmissions(network, "client", to) for _ in range(2)] == [1, 0]
         assert plane.reasons().get("pass_filters", 0) >= 2
-        with network.inside("director"):
-            subprocess.run(["nft", "-f", "-"], input="flush ruleset\n" + rules.format("drop"), text=True, check=True)
+        network.director.run("nft", "-f", "-", stdin="flush ruleset\n" + rules.format("drop"))
         plane.observe()
         with network.socket("client") as sock, pytest.raises(TimeoutError):
             sock.settimeout(1.5)
             sock.connect((to.address, to.port))
     finally:
-        with network.inside("director"):
-            subprocess.run(["nft", "flush", "ruleset"], check=True)
+        network.director.run("nft", "flush", "ruleset")

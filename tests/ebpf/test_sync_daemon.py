@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from relevo.fsm.sync_states import StartSync
+from relevo.model import ServiceKey
 from relevo.model.service_table import SyncRole, SyncTask
 from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState
@@ -47,6 +48,11 @@ def peer(director: Director) -> Iterator[socket.socket]:
         yield sock
 
 
+@pytest.fixture
+def service(director: Director) -> ServiceKey:
+    return director.serve()
+
+
 def task(peer: socket.socket, roles: frozenset[SyncRole] = MASTER, key_file: str = "") -> SyncTask:
     port = peer.getsockname()[1]
     return SyncTask(roles=roles, interface="lo", sync_id=1, port=port, peers=("127.0.0.1",), key_file=key_file)
@@ -72,36 +78,26 @@ def export(director: Director, count: int) -> None:
         director.run_segments("S", "FA", port=port)
 
 
-def run(director: Director, given: SyncTask, scenario: Callable[[SyncDaemon], Awaitable[None]]) -> None:
-    """Run a sync daemon with this task for the duration of the scenario."""
-
-    async def main() -> None:
-        daemon = SyncDaemon(director.instance, director.table, given, lambda _: None)
+@contextlib.contextmanager
+def syncing(director: Director, given: SyncTask) -> Iterator[SyncDaemon]:
+    daemon = SyncDaemon(director.instance, director.table, given, lambda _: None)
+    with contextlib.closing(daemon):
         assert daemon.configure(given) == ""
-        try:
-            await scenario(daemon)
-        finally:
-            daemon.close()
-
-    asyncio.run(main())
+        yield daemon
 
 
-def test_a_node_that_stops_being_master_sends_the_entries_left_in_the_ring(director: Director, peer: socket.socket) -> None:
-    director.serve()
-
-    async def scenario(daemon: SyncDaemon) -> None:
+@pytest.mark.usefixtures("service")
+async def test_a_node_that_stops_being_master_sends_the_entries_left_in_the_ring(director: Director, peer: socket.socket) -> None:
+    with syncing(director, task(peer)) as daemon:
         export(director, MANY)
         daemon.configure(SyncTask(roles=frozenset(), interface="lo", sync_id=1, port=task(peer).port, peers=("127.0.0.1",)))
         assert not director.settings.flags & SettingFlag.SYNC
-
-    run(director, task(peer), scenario)
     assert entries_received(peer) == MANY
 
 
-def test_more_entries_than_the_read_limit_are_all_sent(director: Director, peer: socket.socket) -> None:
-    director.serve()
-
-    async def scenario(daemon: SyncDaemon) -> None:
+@pytest.mark.usefixtures("service")
+async def test_more_entries_than_the_read_limit_are_all_sent(director: Director, peer: socket.socket) -> None:
+    with syncing(director, task(peer)):
         export(director, MANY)
         received = 0
         async with asyncio.timeout(10):
@@ -109,23 +105,18 @@ def test_more_entries_than_the_read_limit_are_all_sent(director: Director, peer:
                 await asyncio.sleep(0.01)
                 received += entries_received(peer)
 
-    run(director, task(peer), scenario)
-
 
 @pytest.mark.parametrize(("turned_off", "sent"), [(False, 3), (True, 0)], ids=["daemon-crashed", "sync-turned-off"])
-def test_entries_left_in_the_ring_are_sent_by_the_next_daemon_unless_sync_was_turned_off(
+@pytest.mark.usefixtures("service")
+async def test_entries_left_in_the_ring_are_sent_by_the_next_daemon_unless_sync_was_turned_off(
     director: Director, peer: socket.socket, turned_off: bool, sent: int
 ) -> None:
-    director.serve()
     director.settings.flags |= SettingFlag.SYNC
     export(director, 3)
     if turned_off:
         director.settings.flags &= ~SettingFlag.SYNC
-
-    async def scenario(daemon: SyncDaemon) -> None:
+    with syncing(director, task(peer)):
         pass
-
-    run(director, task(peer), scenario)
     assert entries_received(peer) == sent
 
 
@@ -137,10 +128,10 @@ def key_file(tmp_path: Path) -> Path:
     return file
 
 
-def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
-    director: Director, peer: socket.socket, key_file: Path, monkeypatch: pytest.MonkeyPatch
+async def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
+    director: Director, service: ServiceKey, peer: socket.socket, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    director.insert(director.serve())
+    director.insert(service)
     original = type(director.instance).export_connections
 
     def fail(self: object, first: int, limit: int, which: SyncExport) -> int | None:
@@ -153,7 +144,7 @@ def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
         messages = [verify(each, KEY.encode()) for each in datagrams(peer)]
         return [each.body for each in messages if isinstance(each, Message) and isinstance(each.body, ResyncEnd)]
 
-    async def scenario(daemon: SyncDaemon) -> None:
+    with syncing(director, task(peer, key_file=str(key_file))) as daemon:
         assert daemon._peers is not None
         monkeypatch.setattr(type(director.instance), "export_connections", fail)
         daemon._peers._running = StartSync(full=True, half_open=False)
@@ -163,27 +154,24 @@ def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
         assert await resync(daemon) == [ResyncEnd(1, 1)]
         assert daemon.problem == ""
 
-    run(director, task(peer, key_file=str(key_file)), scenario)
 
-
-def test_missing_key_file_is_a_problem_until_it_is_restored(director: Director, peer: socket.socket, key_file: Path) -> None:
-    async def scenario(daemon: SyncDaemon) -> None:
+async def test_missing_key_file_is_a_problem_until_it_is_restored(
+    director: Director, peer: socket.socket, key_file: Path
+) -> None:
+    with syncing(director, task(peer, key_file=str(key_file))) as daemon:
         wanted = task(peer, key_file=str(key_file))
         key_file.rename(f"{key_file}-away")
         assert str(key_file) in daemon.configure(wanted)
         Path(f"{key_file}-away").rename(key_file)
         assert daemon.configure(wanted) == ""
 
-    run(director, task(peer, key_file=str(key_file)), scenario)
 
-
-def test_key_rotation_keeps_the_session_and_accepts_the_old_key_until_it_is_removed(
+async def test_key_rotation_keeps_the_session_and_accepts_the_old_key_until_it_is_removed(
     director: Director, peer: socket.socket, key_file: Path
 ) -> None:
     new_key = str(write_key(key_file.with_name("new")))
     signed_with_old = authenticate(Message(bytes(8), 1, 1, Hello(False, 0)), KEY.encode())
-
-    async def scenario(daemon: SyncDaemon) -> None:
+    with syncing(director, task(peer, key_file=str(key_file))) as daemon:
         peers = daemon._peers
         for rejected, secondary in enumerate((str(key_file), f"{key_file}-missing", "")):
             assert daemon.configure(replace(daemon.task, key_file=new_key, secondary_key_file=secondary)) == ""
@@ -192,15 +180,12 @@ def test_key_rotation_keeps_the_session_and_accepts_the_old_key_until_it_is_remo
         daemon.configure(task(peer, key_file=str(key_file)))
         assert daemon._peers is not peers
 
-    run(director, task(peer, key_file=str(key_file)), scenario)
 
-
-def test_new_fullnat_source_enables_the_export_and_starts_a_new_session(
+async def test_new_fullnat_source_enables_the_export_and_starts_a_new_session(
     director: Director, peer: socket.socket, key_file: Path
 ) -> None:
     keyed = task(peer, key_file=str(key_file))
-
-    async def scenario(daemon: SyncDaemon) -> None:
+    with syncing(director, keyed) as daemon:
         sessions = []
         for sources in ((), ("10.2.0.200",), ("10.2.0.200",)):
             daemon.configure(replace(keyed, fullnat_sources=frozenset(sources)))
@@ -208,8 +193,6 @@ def test_new_fullnat_source_enables_the_export_and_starts_a_new_session(
             assert len(list(director.instance.maps["nat_servers"].keys())) == len(sources)
             sessions.append(daemon._peers.session)
         assert sessions[0] != sessions[1] == sessions[2]
-
-    run(director, keyed, scenario)
 
 
 # -- overload ----------------------------------------------------------------------------------------------------------
@@ -229,12 +212,11 @@ def fill_ring(director: Director) -> None:
         director.run(segment)
 
 
-def test_changes_that_overflow_the_ring_are_reported_and_sent_without_another_packet(
-    director: Director, peer: socket.socket
+async def test_changes_that_overflow_the_ring_are_reported_and_sent_without_another_packet(
+    director: Director, service: ServiceKey, peer: socket.socket
 ) -> None:
-    director.insert(director.serve(), client_port=4, flags=ConnectionFlag.FOREIGN, packets=3)
-
-    async def scenario(daemon: SyncDaemon) -> None:
+    director.insert(service, client_port=4, flags=ConnectionFlag.FOREIGN, packets=3)
+    with syncing(director, task(peer)) as daemon:
         director.run_segments("S", "A", "PA", port=2)
         fill_ring(director)
         director.run_segments("FA", port=2)
@@ -245,29 +227,25 @@ def test_changes_that_overflow_the_ring_are_reported_and_sent_without_another_pa
         states = {each.client_port: each.state for each in entries(peer)}
         assert [states[port] for port in (2, 3, 4)] == [TcpState.CLOSE_WAIT, TcpState.ESTABLISHED, TcpState.CLOSE_WAIT]
 
-    run(director, task(peer), scenario)
 
-
-def test_handover_ends_while_the_ring_overflows_and_sends_open_connections_first(director: Director, peer: socket.socket) -> None:
-    key, states = director.serve(), [TcpState.ESTABLISHED] * 20 + [TcpState.TIME_WAIT] * 20
+async def test_handover_ends_while_the_ring_overflows_and_sends_open_connections_first(
+    director: Director, service: ServiceKey, peer: socket.socket
+) -> None:
+    states = [TcpState.ESTABLISHED] * 20 + [TcpState.TIME_WAIT] * 20
     for port, state in enumerate(states, 2):
-        director.insert(key, state, client_port=port)
-
-    async def scenario(daemon: SyncDaemon) -> None:
+        director.insert(service, state, client_port=port)
+    with syncing(director, task(peer)) as daemon:
         handover = asyncio.create_task(daemon.complete())
         await async_wait_until(lambda: handover.done() or fill_ring(director), 30)
         sent = {each.client_port: each.state for each in entries(peer) if each.client_port != 1}
         assert list(sent.values()) == states
 
-    run(director, task(peer), scenario)
 
-
-def test_hellos_announce_an_overflow_until_a_scan_succeeds(
+@pytest.mark.usefixtures("service")
+async def test_hellos_announce_an_overflow_until_a_scan_succeeds(
     director: Director, peer: socket.socket, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    director.serve()
-
-    async def scenario(daemon: SyncDaemon) -> None:
+    with syncing(director, task(peer, key_file=str(key_file))):
         with monkeypatch.context() as patch:
             patch.setitem(director.instance.programs, "relevo_sync_export", peer.fileno())
             fill_ring(director)
@@ -275,26 +253,21 @@ def test_hellos_announce_an_overflow_until_a_scan_succeeds(
                 await async_wait_until(lambda: any(hello.behind for hello in hellos(peer)), 30)
         await async_wait_until(lambda: any(not hello.behind for hello in hellos(peer)), 30)
 
-    run(director, task(peer, key_file=str(key_file)), scenario)
 
-
-def test_hello_announces_a_backlog_in_the_receive_buffer(director: Director, peer: socket.socket, key_file: Path) -> None:
-    async def scenario(daemon: SyncDaemon) -> None:
+async def test_hello_announces_a_backlog_in_the_receive_buffer(director: Director, peer: socket.socket, key_file: Path) -> None:
+    with syncing(director, task(peer, BACKUP, str(key_file))):
         for _ in range(2000):
             peer.sendto(bytes(1400), ("127.0.0.2", task(peer).port))
         for busy in (True, False):
             await async_wait_until(lambda busy=busy: any(hello.busy is busy for hello in hellos(peer)), 30)
 
-    run(director, task(peer, BACKUP, str(key_file)), scenario)
 
-
-def test_messages_lost_in_the_socket_buffer_are_a_problem_without_a_key(
+async def test_messages_lost_in_the_socket_buffer_are_a_problem_without_a_key(
     director: Director, peer: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("relevo.host.sockets.sync_socket.BUFFER", 4096)
     (message,) = ipvs_sync.assemble(1, [ipvs_sync.encode(entry())])
-
-    async def scenario(daemon: SyncDaemon) -> None:
+    with syncing(director, task(peer, BACKUP)) as daemon:
         for count, problem in ((1, ""), (1000, OVERRUN)):
             before = daemon.state(None, None).entries_received
             for _ in range(count):
@@ -303,5 +276,3 @@ def test_messages_lost_in_the_socket_buffer_are_a_problem_without_a_key(
             assert daemon.problem == problem
         monkeypatch.setattr("relevo.planes.ebpf.sync.sync_daemon.LOSS_REPORT_S", 0)
         assert daemon.problem == ""
-
-    run(director, task(peer, BACKUP), scenario)

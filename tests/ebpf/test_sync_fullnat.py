@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from scapy.layers.inet import TCP
 from scapy.layers.l2 import Ether
 from scapy.packet import Packet
 
@@ -33,9 +30,8 @@ from tests.ebpf.packets import (
     Director,
     datagram,
     destination,
-    from_server,
-    ip,
     server,
+    server_segment,
     syn,
 )
 from tests.ebpf.rig import fill_map
@@ -60,11 +56,9 @@ def importer(director: Director) -> SyncImport:
 
 
 @pytest.fixture
-def ring(director: Director) -> Iterator[RingBuffer]:
-    director.settings.flags |= SettingFlag.SYNC | SettingFlag.SYNC_FULLNAT
-    with contextlib.closing(RingBuffer(director.instance.maps["sync_ring"])) as opened:
-        opened.discard_all()
-        yield opened
+def ring(director: Director, ring: RingBuffer) -> RingBuffer:
+    director.settings.flags |= SettingFlag.SYNC_FULLNAT
+    return ring
 
 
 def backend(family: int = 4, *, address: str = "", more: tuple[str, ...] = ()) -> ServerEntry:
@@ -80,9 +74,7 @@ def translated(port: int = SOURCE_PORT, source: str = SOURCE[4], to: str = SERVE
 
 
 def reply(family: int = 4, flags: str = "PA", *, sender: str = "", to: str = "") -> Packet:
-    return from_server(
-        ip(sender or SERVER[family], to or SOURCE[family]) / TCP(sport=SERVER_PORT, dport=SOURCE_PORT, flags=flags)
-    )
+    return server_segment(family, flags, SOURCE_PORT, sender=sender, to=to or SOURCE[family])
 
 
 def forwarded(director: Director, packet: Packet) -> tuple[str, int, int]:

@@ -4,25 +4,20 @@ from __future__ import annotations
 
 import pytest
 from scapy.layers.inet import TCP
-from scapy.packet import Packet
 
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import TcpState
 from relevo.planes.ebpf.sync.sync_import import GRACE_S, GracePeriod, SyncImport
 from relevo.planes.sync_transitions import Phase
 from tests.ebpf.packets import (
-    CLIENT,
     CLIENT_PORT,
     LOCAL,
     PASS,
     REDIRECT,
-    SERVER,
-    SERVER_PORT,
     SHOT,
     XDP_PASS,
     Director,
-    from_server,
-    ip,
+    server_segment,
     syn,
 )
 from tests.ebpf.sync_entries import entry, families, receive
@@ -37,10 +32,6 @@ def begin(director: Director, phase: Phase = Phase.TRANSFER) -> GracePeriod:
 
 def wait(director: Director, seconds: float) -> None:
     director.age("unknown_clients", 0, round(seconds * director.settings.hz))
-
-
-def reply(family: int = 4, flags: str = "PA", *, port: int = SERVER_PORT, to: str = "") -> Packet:
-    return from_server(ip(SERVER[family], to or CLIENT[family]) / TCP(sport=port, dport=CLIENT_PORT, flags=flags))
 
 
 @families
@@ -112,33 +103,33 @@ def test_last_ack_of_a_connection_that_has_just_closed_is_forwarded(director: Di
 def test_untranslated_reply_of_a_nat_server_is_dropped_until_the_grace_period_ends(director: Director, family: int) -> None:
     director.serve(family)
     begin(director, Phase.STANDBY)
-    assert director.tc(reply(family), director.inside).verdict == SHOT
+    assert director.tc(server_segment(family), director.inside).verdict == SHOT
     wait(director, 10)
-    assert director.tc(reply(family), director.inside).verdict == PASS
+    assert director.tc(server_segment(family), director.inside).verdict == PASS
 
 
 def test_other_traffic_of_a_nat_server_is_not_delayed(director: Director) -> None:
     director.serve()
     grace = begin(director, Phase.STEADY)
-    assert director.tc(reply(), director.inside).verdict == PASS, "a master that expects no transfer"
+    assert director.tc(server_segment(), director.inside).verdict == PASS, "a master that expects no transfer"
     grace.set_phase(Phase.TRANSFER)
-    assert director.tc(reply(port=22), director.inside).verdict == PASS, "another port"
-    assert director.tc(reply(to=LOCAL[4]), director.inside).verdict == PASS, "a health check"
-    routed = [director.tc(reply(flags=flags), director.inside).verdict for flags in ("SA", "PA")]
+    assert director.tc(server_segment(port=22), director.inside).verdict == PASS, "another port"
+    assert director.tc(server_segment(to=LOCAL[4]), director.inside).verdict == PASS, "a health check"
+    routed = [director.tc(server_segment(flags=flags), director.inside).verdict for flags in ("SA", "PA")]
     assert routed == [PASS, PASS], "a connection to the server's own address"
 
 
 def test_reset_of_a_server_that_lacks_the_connection_is_dropped_until_the_grace_period_ends(director: Director) -> None:
     director.insert(director.serve())
     begin(director, Phase.STANDBY)
-    assert director.tc(reply(flags="R"), director.inside).verdict == SHOT
+    assert director.tc(server_segment(flags="R"), director.inside).verdict == SHOT
     assert director.connection().state == TcpState.ESTABLISHED
     wait(director, 10)
-    assert director.tc(reply(flags="R"), director.inside).verdict == REDIRECT
+    assert director.tc(server_segment(flags="R"), director.inside).verdict == REDIRECT
 
 
 @pytest.mark.parametrize(("phase", "flags"), [(Phase.STEADY, "R"), (Phase.TRANSFER, "RA")])
 def test_other_resets_of_a_server_are_forwarded_at_once(director: Director, phase: Phase, flags: str) -> None:
     director.insert(director.serve())
     begin(director, phase)
-    assert director.tc(reply(flags=flags), director.inside).verdict == REDIRECT
+    assert director.tc(server_segment(flags=flags), director.inside).verdict == REDIRECT

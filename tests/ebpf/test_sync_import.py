@@ -32,11 +32,6 @@ from tests.ebpf.sync_entries import entry, families, packed, receive
 from tests.fuzzing import COUNT, corrupted
 
 
-@pytest.fixture
-def importer(director: Director) -> SyncImport:
-    return SyncImport(director.instance, director.table)
-
-
 @families
 @pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.DR, Forwarding.TUN])
 def test_next_client_segment_matches_an_imported_connection(

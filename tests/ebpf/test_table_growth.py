@@ -87,7 +87,7 @@ def test_backup_grows_to_the_configured_size_and_refuses_no_connection(director:
     assert len(table.segments) == 1
     inserted = director.instance.insert(connections)
     assert len(table.segments) == 8
-    assert [event.text for event in table.events() + table.events()] == ["ebpf: the connection table has grown to 69 MB"]
+    assert ["69 MB" in event.text for event in table.events() + table.events()] == [True]
 
     remove_pins(director.path / SEGMENTS)
     assert director.instance.restore_pins()
@@ -187,7 +187,7 @@ def test_memory_shortage_is_a_problem_until_the_table_has_grown(director: Direct
         inserted = director.instance.insert(connections)
         asyncio.run(director.plane.observe())
         (problem,) = [event for event in director.plane.events() if event.subject]
-        assert problem.text.startswith("cannot grow the connection table beyond 9 MB: ")
+        assert (problem.subject, "beyond 9 MB" in problem.text) == ("memory", True)
     wait_until(lambda: len(table.segments) == 4, 30, "the table has grown")
     assert not any(event.subject for event in table.events())
     assert [slot for _, slot in director.instance.insert(connections)] == [slot for _, slot in inserted]

@@ -13,10 +13,10 @@ from typing import Any, Final
 from scapy.layers.inet import IP, TCP, UDP
 from scapy.packet import Packet
 
-from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, netlink
 from relevo.model import Forwarding, Protocol
 from tests.ebpf import packets as p
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, Director
+from tests.support.network import Network
 
 OTHER: Final = {4: 6, 6: 4}
 ETHER_TYPE: Final = {4: 0x0800, 6: 0x86DD}
@@ -128,15 +128,13 @@ def running_tayga(program: str, directory: Path) -> Iterator[Tayga]:
     lines = ["tun-device nat64", "ipv4-addr 10.64.0.1", "ipv6-addr fd00:64::1", *(f"map {v4} {v6}" for v4, v6 in pairs)]
     (directory / "tayga.conf").write_text("\n".join(lines) + "\n")
     command = [program, "--config", str(directory / "tayga.conf")]
-    with contextlib.ExitStack() as stack:
-        namespaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
-        namespaces.create("tayga")
-        with namespaces.inside("tayga"), netlink() as ip:
-            subprocess.run([*command, "--mktun"], check=True, capture_output=True, timeout=10)
-            Path("/proc/sys/net/ipv6/conf/nat64/disable_ipv6").write_text("1")
-            bring_up(ip, "nat64")
-            process = stack.enter_context(subprocess.Popen([*command, "--nodetach"], stdout=subprocess.DEVNULL))
-            stack.callback(process.kill)
-            await_carrier(ip, "nat64")
-            device = stack.enter_context(p.packet_socket("nat64", p.ETH_P_ALL))
+    with Network() as network:
+        host = network.add_host("tayga")
+        host.run(*command, "--mktun")
+        host.set_sysctls({"ipv6/conf/nat64/disable_ipv6": 1})
+        host.ip("link set nat64 up")
+        host.start([*command, "--nodetach"], stdout=subprocess.DEVNULL)
+        host.wait_for_carrier("nat64")
+        with host.inside():
+            device = network.enter_context(p.packet_socket("nat64", p.ETH_P_ALL))
         yield Tayga(device)

@@ -24,7 +24,7 @@ from relevo.probes.client_sample import sample_clients
 from relevo.probes.path_check import check_paths
 from relevo.wire import tcp
 from tests.conftest import shell
-from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network
+from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, DirectorNetwork
 from tests.forked import in_child
 from tests.support.clients import repeating
 from tests.support.waiting import wait_for_value, wait_until
@@ -43,7 +43,7 @@ FIREWALL = "nft add table inet f ; add chain inet f i { type filter hook input p
 @pytest.fixture
 def network():
     """The servers listen on all addresses, and do not answer ARP for a VIP."""
-    with contextlib.closing(Network()) as built, built.socket("servers", family=socket.AF_INET6) as listener:
+    with contextlib.closing(DirectorNetwork()) as built, built.socket("servers", family=socket.AF_INET6) as listener:
         listener.bind(("::", PORT))
         listener.listen()
         run(built, "servers", "sysctl -qw net.ipv4.conf.all.arp_ignore=1")

@@ -17,7 +17,7 @@ import relevo
 from relevo.model import Endpoint
 from relevo.planes.ebpf.loader.pins import remove_pins
 from relevo.planes.registry import pin_directory
-from tests.ebpf.rig import Network, Servers
+from tests.ebpf.rig import DirectorNetwork, Servers
 from tests.netns.conftest import daemon_command
 from tests.support.clients import repeating
 from tests.support.waiting import wait_until
@@ -56,7 +56,7 @@ def port_range(name: str, address: str, ports: str, settings: str = "lb_algo mh"
 class Node:
     """The director of a test network, with servers on each of ``PORTS``."""
 
-    def __init__(self, directory: Path, network: Network) -> None:
+    def __init__(self, directory: Path, network: DirectorNetwork) -> None:
         self._directory, self.network = directory, network
         self._process: subprocess.Popen[bytes] | None = None
         self.run_dir, self.file, self.log = directory / "run", directory / "conf", directory / "log"
@@ -112,7 +112,7 @@ class Node:
 
 @pytest.fixture
 def node(ebpf: None, tmp_path: Path) -> Iterator[Node]:
-    with contextlib.closing(Network()) as network, contextlib.closing(Servers(network, addresses={})) as servers:
+    with contextlib.closing(DirectorNetwork()) as network, contextlib.closing(Servers(network, addresses={})) as servers:
         for name, address in SERVERS.items():
             for port in PORTS:
                 servers.serve(name, Endpoint(address, port))

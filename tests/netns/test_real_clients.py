@@ -24,7 +24,7 @@ from relevo.model import Protocol as Transport
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from tests.blocking_plane import BlockingPlane
 from tests.conftest import program
-from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
+from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, DirectorNetwork, running
 from tests.support.socket_thread import datagrams, socket_thread
 from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import proxy_process
@@ -72,7 +72,7 @@ def url(scheme: str, family: int, path: str) -> str:
 class Clients:
     """Runs programs on the client host."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: DirectorNetwork) -> None:
         self._network = network
 
     def run(self, name: str, *words: str, stdin: str = "") -> str:
@@ -88,16 +88,16 @@ class Clients:
 
 
 @pytest.fixture(scope="module")
-def network(namespace_refusal: str) -> Iterator[Network]:
+def network(namespace_refusal: str) -> Iterator[DirectorNetwork]:
     if namespace_refusal or os.geteuid() != 0:
         pytest.skip(namespace_refusal or "not root")
-    made = Network()
+    made = DirectorNetwork()
     yield made
     made.close()
 
 
 @pytest.fixture(scope="module", params=["ebpf", "proxy"])
-def plane(request: pytest.FixtureRequest, network: Network) -> Iterator[BlockingPlane]:
+def plane(request: pytest.FixtureRequest, network: DirectorNetwork) -> Iterator[BlockingPlane]:
     """A data plane with two servers per service. iperf3 has only one, because its connections must reach the same server."""
     with contextlib.ExitStack() as stack:
         if request.param == "ebpf":
@@ -123,12 +123,12 @@ def plane(request: pytest.FixtureRequest, network: Network) -> Iterator[Blocking
 
 
 @pytest.fixture
-def clients(network: Network, plane: BlockingPlane) -> Clients:
+def clients(network: DirectorNetwork, plane: BlockingPlane) -> Clients:
     return Clients(network)
 
 
 @contextlib.contextmanager
-def serving(network: Network, command: list[str], port: int) -> Iterator[None]:
+def serving(network: DirectorNetwork, command: list[str], port: int) -> Iterator[None]:
     """Run a server that listens on ``port`` of every server address for the duration of the context."""
     with network.inside("servers"):
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -142,7 +142,7 @@ def serving(network: Network, command: list[str], port: int) -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def site(network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def site(network: DirectorNetwork, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """nginx with HTTP and HTTPS on every server address; yields its directory."""
     nginx, openssl = program("nginx"), program("openssl")
     directory = tmp_path_factory.mktemp("site")
@@ -217,7 +217,7 @@ def answer_queries(sock: socket.socket, address: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def name_servers(network: Network) -> Iterator[None]:
+def name_servers(network: DirectorNetwork) -> Iterator[None]:
     with contextlib.ExitStack() as threads:
         for family, addresses in SERVERS.items():
             for address in addresses:
@@ -245,7 +245,7 @@ def test_dig_gets_an_answer_to_every_query(clients: Clients, family: int) -> Non
 
 
 @pytest.fixture
-def iperf(network: Network, plane: BlockingPlane, family: int) -> Iterator[Callable[..., dict[str, dict[str, float]]]]:
+def iperf(network: DirectorNetwork, plane: BlockingPlane, family: int) -> Iterator[Callable[..., dict[str, dict[str, float]]]]:
     """A function that runs iperf3 and returns its summary. The server is bound, or it would reply to UDP from any address."""
     command = [program("iperf3"), "-s", "-B", SERVERS[family][0], "-p", str(PORTS[IPERF])]
 
@@ -262,7 +262,7 @@ def iperf(network: Network, plane: BlockingPlane, family: int) -> Iterator[Calla
         yield run
 
 
-def listens(network: Network, port: int) -> bool:
+def listens(network: DirectorNetwork, port: int) -> bool:
     """Return whether a server listens on ``port``, without connecting: iperf3 would treat the connection as its client."""
     with network.inside("servers"):
         tables = [Path(f"/proc/thread-self/net/{name}").read_text() for name in ("tcp", "tcp6")]

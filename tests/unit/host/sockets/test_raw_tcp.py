@@ -12,7 +12,8 @@ from relevo.host.sockets.raw_tcp import SegmentSender
 from relevo.model import Endpoint, Forwarding, Tunnel, TunnelKind
 from relevo.wire import tcp
 from tests.conftest import shell
-from tests.ebpf.rig import Hosts
+from tests.ebpf.rig import add_addresses
+from tests.support.network import Network
 
 pytestmark = pytest.mark.namespaces
 
@@ -30,16 +31,15 @@ class Link(contextlib.ExitStack):
 
     def __init__(self, family):
         super().__init__()
-        self.hosts = self.enter_context(contextlib.closing(Hosts("node", "neighbour")))
-        self.hosts.add_veth("node", "eth0", "neighbour", "eth1")
-        for version, length in ((4, 24), (6, 64)):
-            self.hosts.address("node", "eth0", NODE[version], length)
-            self.hosts.address("neighbour", "eth1", NEIGHBOUR[version], length)
-        with self.hosts.inside("neighbour"):
+        node, neighbour = map(self.enter_context(Network()).add_host, ("node", "neighbour"))
+        node.add_veth("eth0", neighbour, "eth1")
+        add_addresses(node, "eth0", f"{NODE[4]}/24", f"{NODE[6]}/64")
+        add_addresses(neighbour, "eth1", f"{NEIGHBOUR[4]}/24", f"{NEIGHBOUR[6]}/64")
+        with neighbour.inside():
             protocol = socket.htons(tcp.ETHERTYPES[family])
             self.capture = self.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, protocol))
         self.capture.settimeout(5)
-        self.enter_context(self.hosts.inside("node"))
+        self.enter_context(node.inside())
         self.sender = self.enter_context(contextlib.closing(SegmentSender()))
 
     def add_rules(self, name):

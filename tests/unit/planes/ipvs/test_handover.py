@@ -30,12 +30,13 @@ async def receive_entries(peer: socket.socket) -> int:
             return len(entries)
 
 
-def test_each_connection_is_sent_once_per_handover(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_each_connection_is_sent_once_per_handover(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(listing, "PROC", tmp_path)
     table = tmp_path / "ip_vs_conn"
     table.write_text(CONNECTIONS)
-
-    async def scenario(peer: socket.socket) -> list[int]:
+    with socket.socket(type=socket.SOCK_DGRAM) as peer:
+        peer.bind(("127.0.0.1", 8848))
+        peer.setblocking(False)
         handover = Handover(Mock(), print, AsyncMock())
         backup = SyncTask(roles=frozenset({SyncRole.BACKUP}), interface="lo", sync_id=1, group="127.0.0.1", port=8848)
         handover.configure(replace(backup, masters=frozenset({"W"})))
@@ -49,12 +50,7 @@ def test_each_connection_is_sent_once_per_handover(monkeypatch: pytest.MonkeyPat
             handover.configure(backup)
             third = await receive_entries(peer)
         handover.configure(None)
-        return [first, second, third]
-
-    with socket.socket(type=socket.SOCK_DGRAM) as peer:
-        peer.bind(("127.0.0.1", 8848))
-        peer.setblocking(False)
-        assert asyncio.run(scenario(peer)) == [6, 1, 7]
+    assert [first, second, third] == [6, 1, 7]
 
 
 @pytest.mark.parametrize(

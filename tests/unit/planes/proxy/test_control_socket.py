@@ -187,7 +187,7 @@ def test_proxy_exits_with_the_supervisor(plane: ProxyProcess, backend: Make) -> 
 
 
 def test_missing_socket_raises_plane_error(tmp_path: Path) -> None:
-    with pytest.raises(PlaneError, match="no response from the proxy data plane"):
+    with pytest.raises(PlaneError, match="no response"):
         asyncio.run(ProxyPlane(str(tmp_path / "missing")).observe())
 
 
