@@ -2,33 +2,32 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import pytest
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.planes.interface import RejectReason
-from relevo.planes.memory import MemoryPlane
 from tests.conformance.suite import REFUSED, RESET, TCP, Adapter, Link, PlaneSuite, source_hash
+from tests.unit.planes.tables import PlaneWithClients
 
 
-class MemoryLink:
-    """A connection, identified by its handle."""
-
-    def __init__(self, plane: MemoryPlane, handle: int, server: str) -> None:
-        self._plane, self._handle, self.server = plane, handle, server
+class MemoryLink(NamedTuple):
+    plane: PlaneWithClients
+    client: Endpoint
+    server: str
 
     def alive(self) -> bool:
-        return self._handle in self._plane._open
+        return self.client in self.plane.open
 
     def was_reset(self) -> bool:
         return not self.alive()
 
     def half_close(self) -> None:
-        self._plane.table.half_close(self._plane._open[self._handle][0])
+        self.plane.table.half_close(self.plane.open[self.client])
 
     def close(self) -> None:
-        if self._handle:
-            self._plane.disconnect(self._handle)
+        self.plane.disconnect(self.client)
 
 
 class MemoryAdapter(Adapter):
@@ -37,8 +36,7 @@ class MemoryAdapter(Adapter):
     transfers_data = False
 
     def __init__(self) -> None:
-        self.now = 1000.0
-        super().__init__(MemoryPlane(lambda: self.now))
+        super().__init__(PlaneWithClients())
         self._ports = iter(range(40_000, 65_000))
         self._keys = 0
 
@@ -50,15 +48,14 @@ class MemoryAdapter(Adapter):
         return Endpoint("198.51.100.1", ord(name))
 
     def connect(self, key: ServiceKey, client: str) -> Link:
-        found = self.plane.connect(key, Endpoint(client, next(self._ports)))
-        if isinstance(found, RejectReason):
-            service = self.plane.table.services.get(key)
-            return MemoryLink(self.plane, 0, RESET if service is not None and service.servers else REFUSED)
-        handle, server = found
-        return MemoryLink(self.plane, handle, chr(server.port))
+        source, service = Endpoint(client, next(self._ports)), self.plane.table.services.get(key)
+        if service is None or not service.servers:  # the proxy has no listener then
+            return MemoryLink(self.plane, source, REFUSED)
+        server = self.plane.connect(key, source)
+        return MemoryLink(self.plane, source, chr(server.port) if server else RESET)
 
     def elapse(self, seconds: float) -> None:
-        self.now += seconds
+        self.plane.now += seconds
 
 
 class TestMemoryPlane(PlaneSuite):
@@ -78,7 +75,4 @@ class TestMemoryPlane(PlaneSuite):
     def test_sh_port_agrees_with_clients_recorded_from_a_kernel(self, plane: MemoryAdapter) -> None:
         recorded = {"192.0.2.1": "B", "192.0.2.2": "C", "198.51.100.7": "C", "203.0.113.99": "C", "10.1.0.2": "A"}
         key = self.add_service(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="sh", flags=("sh-port",))
-        for client, server in recorded.items():
-            found = plane.plane.connect(key, Endpoint(client, 40_000))
-            assert not isinstance(found, RejectReason)
-            assert chr(found[1].port) == server
+        assert {client: chr(plane.plane.connect(key, Endpoint(client, 40_000)).port) for client in recorded} == recorded

@@ -4,6 +4,7 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import (
     AddServer,
     AddService,
+    Connection,
     DeleteServer,
     DeleteService,
     EditServer,
@@ -12,6 +13,7 @@ from relevo.model.service_table import (
     ServiceEntry,
 )
 from relevo.planes.interface import RejectReason
+from relevo.planes.memory import MemoryPlane
 from relevo.planes.user_space_server import address_number
 from relevo.planes.user_space_table import ServiceTable
 
@@ -81,3 +83,46 @@ class Table:
 
     def picks(self, *clients, **options):
         return "".join(self.pick(client, **options) for client in clients)
+
+
+class PlaneWithClients(MemoryPlane):
+    """The memory data plane with connections that the test opens. They are known by their clients."""
+
+    def __init__(self):
+        self.now = 1000.0
+        self.open = {}
+        self.table = ServiceTable(self._reset)
+
+    def connect(self, key, client):
+        """Return the server of a new connection, or ``None`` if it is rejected."""
+        is_tcp = key.protocol is Protocol.TCP
+        assignment = self.table.open(
+            self.table.services[key], address_number(client.address), client.port, self.now, active=is_tcp
+        )
+        if isinstance(assignment, RejectReason):
+            return None
+        self.open[client] = assignment
+        return assignment.server.entry.endpoint
+
+    def disconnect(self, client):
+        self.table.close(self.open.pop(client), self.now)
+
+    def _reset(self, removed):
+        for client in [client for client, assignment in self.open.items() if assignment.server is removed]:
+            self.disconnect(client)
+
+    def _open_connections(self):
+        for client, assignment in self.open.items():
+            key, endpoint = assignment.service.entry.key, assignment.server.entry.endpoint
+            state = "ESTABLISHED" if key.protocol is Protocol.TCP else "UDP"
+            yield Connection(protocol=key.protocol, client=client, virtual=key.endpoint, server=endpoint, state=state)
+
+    async def observe(self):
+        self.table.expire(self.now)
+        return await super().observe()
+
+    async def connections(self):
+        return [*self._open_connections(), *self.table.templates(self.now)]
+
+    async def trace(self, flow):
+        return self.table.trace(flow, self._open_connections(), self.now)

@@ -17,10 +17,9 @@ from relevo.model.service_table import (
     ServiceEntry,
     TraceDecision,
 )
-from relevo.planes.interface import RejectReason
-from relevo.planes.memory import MemoryPlane
 from relevo.schedulers import SCHEDULERS
 from tests.scale import sized
+from tests.unit.planes.tables import PlaneWithClients
 
 CASES = sized(2000, 10_000)
 PER_SERVICE = 100
@@ -34,34 +33,27 @@ def entry(rng: random.Random, number: int) -> ServerEntry:
 
 
 async def run(rng: random.Random) -> dict[TraceDecision, int]:
-    now = 1000.0
-    plane = MemoryPlane(lambda: now)
+    plane = PlaneWithClients()
     seen = dict.fromkeys(TraceDecision, 0)
     for _ in range(CASES // PER_SERVICE):
         scheduler, persistence = rng.choice(sorted(SCHEDULERS)), rng.choice((0, 0, 30))
         service = ServiceEntry(key=KEY, scheduler=scheduler, persistence_timeout_s=persistence, persistence_granularity=30)
         await plane.apply([AddService(service), *(AddServer(KEY, entry(rng, i)) for i in range(rng.randint(0, 4)))])
-        handles: dict[Endpoint, int] = {}
         for _ in range(PER_SERVICE):
-            now += rng.random() * 5
+            plane.now += rng.random() * 5
             client = Endpoint(f"198.51.100.{rng.randint(1, 20)}", rng.randint(1024, 1030))
             if rng.random() < 0.05 and plane.table.services[KEY].servers:
                 changed = rng.choice(plane.table.services[KEY].servers).entry
                 await plane.apply([EditServer(KEY, entry(rng, int(changed.endpoint.address.rpartition(".")[2])))])
             found = await plane.trace(Flow(client, KEY.endpoint))
             seen[found.by] += 1
-            if client in handles and found.by is TraceDecision.CONNECTION:
-                assert found.server == plane._open[handles[client]][0].server.entry.endpoint
-                plane.disconnect(handles.pop(client))
-                continue
-            result = plane.connect(KEY, client)
-            if isinstance(result, RejectReason):
-                assert (found.by, found.server) == (TraceDecision.NO_SERVER, None)
-            else:
-                handles[client], endpoint = result
+            if client in plane.open:
+                assert (found.by, found.server) == (TraceDecision.CONNECTION, plane.open[client].server.entry.endpoint)
+                plane.disconnect(client)
+            elif endpoint := plane.connect(KEY, client):
                 assert found.server == endpoint, found
-        for handle in handles.values():
-            plane.disconnect(handle)
+            else:
+                assert (found.by, found.server) == (TraceDecision.NO_SERVER, None)
         await plane.apply([DeleteService(KEY)])
     return seen
 
