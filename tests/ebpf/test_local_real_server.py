@@ -84,7 +84,7 @@ def test_snat_source_follows_the_node_address(director: Director, monkeypatch: p
     director.table.refresh_addresses()
     value = director.server(key)
     assert value.snat_first != before
-    assert director.table._snat_addresses.read_range(value.snat_first, 1) == ("10.2.0.77",)
+    assert director.table.snat_addresses.read_range(value.snat_first, 1) == ("10.2.0.77",)
 
 
 def egress_verdict(director: Director, to: str = CLIENT[4], port: int = CLIENT_PORT) -> int:

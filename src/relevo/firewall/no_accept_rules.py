@@ -114,7 +114,21 @@ async def apply(
     firewall: Firewall, addresses: Collection[str], proxied: Collection[ServiceKey] = (), absent: Collection[str] = ()
 ) -> str:
     """Replace the rules; return an error message, or an empty string on success."""
-    return await _nft(firewall, ruleset(firewall, addresses, proxied, absent))
+    try:
+        program = nft_program(firewall)
+    except HostError as error:
+        return str(error)
+    process = await asyncio.create_subprocess_exec(
+        program, "-f", "-", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
+    )
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            _, errors = await process.communicate(ruleset(firewall, addresses, proxied, absent).encode())
+    except TimeoutError:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        return f"nft timed out after {TIMEOUT_S:g} s"
+    return errors.decode("utf-8", "replace").strip().partition("\n")[0] if process.returncode else ""
 
 
 def remove_table(name: str) -> None:
@@ -159,22 +173,3 @@ def nft_program(firewall: Firewall) -> str:
     if not _NAME.fullmatch(firewall.table):
         raise HostError(f"'{firewall.table}' is not a valid nftables table name", hint="use at most 31 letters and digits")
     return program
-
-
-async def _nft(firewall: Firewall, commands: str) -> str:
-    """Run nft; return an error message, which is empty on success."""
-    try:
-        program = nft_program(firewall)
-    except HostError as error:
-        return str(error)
-    process = await asyncio.create_subprocess_exec(
-        program, "-f", "-", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
-    )
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            _, errors = await process.communicate(commands.encode())
-    except TimeoutError:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        return f"nft timed out after {TIMEOUT_S:g} s"
-    return errors.decode("utf-8", "replace").strip().partition("\n")[0] if process.returncode else ""

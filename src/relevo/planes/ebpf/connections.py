@@ -68,7 +68,7 @@ def orphaned_connections(
     instance: Instance, table: Table, ended: EndedServers, *, drops_clients: bool
 ) -> Iterator[EndedConnection]:
     """Return the open TCP connections of removed servers. Their entries are copied now; the slow conversion happens later."""
-    servers = {number: server for key, server in ended.items() for number in table.orphaned_slots(key)}
+    servers = {number: server for key, server in ended.items() for number in table.slots.orphaned(key)}
     values = {number: table.server_value(number) for number in servers}
     entries = list(instance.connection_table.entries_of(servers)) if servers else []
     return (
@@ -148,7 +148,7 @@ def _ended_connection(
 
 def _source_address(table: Table, entry: Entry) -> str:
     if not entry.flags & ConnectionFlag.OWN_ADDRESS:
-        return table.snat_address(entry.snat_address)
+        return table.snat_addresses.read_range(entry.snat_address, 1)[0]
     address = entry.virtual if entry.snat_address == SNAT_FROM_VIP else entry.client
     return address_text(bytes(address.bytes))
 

@@ -14,7 +14,7 @@ from relevo.errors import PlaneError
 from relevo.host.processes import privileges
 from relevo.model import Forwarding, Protocol, TunnelKind
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.loader.libbpf import library, require_programs
+from relevo.planes.ebpf.loader.libbpf import library, read_objects
 from relevo.planes.ebpf.loader.pins import ensure_bpf_fs
 from relevo.planes.interface import Capabilities
 
@@ -71,7 +71,7 @@ def unavailable_reason() -> str:
         if not privileges.can_load_bpf():  # first: some kernels let any user create a ring buffer, but no program
             return MISSING_CAPABILITIES
         library()
-        require_programs()
+        read_objects()
         syscall.try_ring_buffer()
         ensure_bpf_fs()
     except PlaneError as error:

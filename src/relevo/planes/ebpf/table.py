@@ -31,7 +31,6 @@ from relevo.model.service_table import (
     Operation,
     RetainedServers,
     ServerEntry,
-    ServerKey,
     ServerState,
     ServiceEntry,
     ServiceState,
@@ -100,9 +99,9 @@ class Table:
         self._source_towards = source_towards
         self._service_values = MmapArray(instance.maps["services"], ServiceValue)
         self._free_services = SlotAllocator(0, instance.maps["services"].max_entries, ())
-        self._slots = ServerSlots(instance)
+        self.slots = ServerSlots(instance)
         self._lists = ServerLists(instance.maps["server_lists"], maglev_size)
-        self._snat_addresses = SnatAddresses(instance.maps["snat_addresses"])
+        self.snat_addresses = SnatAddresses(instance.maps["snat_addresses"])
         self._flood_protection = FloodProtection(instance)
         self.handshakes = HandshakeCounters(instance)
         self._virtual_filter = AddressFilter(instance.settings.virtual_filter)
@@ -195,19 +194,15 @@ class Table:
     def remap(self) -> None:
         """Continue with maps that have been resized, and publish the services whose lists did not fit."""
         self._free_services.extend(self._instance.maps["services"].max_entries)
-        self._slots.extend()
+        self.slots.extend()
         self._lists.remap()
-        self._snat_addresses.remap()
+        self.snat_addresses.remap()
         for service in self.services.values():
             service.value = self._service_values[service.number]
         for slot in (slot for server in self._servers() for slot in server.slots()):
-            slot.value = self._slots[slot.number]
+            slot.value = self.slots[slot.number]
         self._lists.reclaim()
         self._publish_changed()
-
-    @property
-    def snat_address_count(self) -> int:
-        return self._snat_addresses.used
 
     # -- services ----------------------------------------------------------------------------------------------
 
@@ -290,7 +285,7 @@ class Table:
             if successor := self.services.get(successors[0]):
                 _add_traffic(successor.value.former, service.value.former)
         if replaced:
-            self._slots.hand_over({service.entry.key: successors[0] for service, successors in replaced})
+            self.slots.hand_over({service.entry.key: successors[0] for service, successors in replaced})
         for slot in obsolete_templates:
             self._instance.delete(slot, 0)
         self.ranges = KeyIndex(key for key in self.services if key.last_port)
@@ -300,7 +295,7 @@ class Table:
         for successor in filter(None, map(self.services.get, successors)):
             for endpoint in equivalent_endpoints(server.entry.endpoint, key, successor.entry.key):
                 target = successor.find(endpoint) or successor.retained.get(endpoint)
-                if target is None and (successor.entry.key, endpoint) in self._retained and not self._slots.is_full:
+                if target is None and (successor.entry.key, endpoint) in self._retained and not self.slots.is_full:
                     target = successor.retained[endpoint] = self._new_server(successor, replace(server.entry, endpoint=endpoint))
                     target.value.is_retained = True
                     self._write_server(target)
@@ -389,8 +384,8 @@ class Table:
             return Refusal(Kind.DESTINATION_EXISTS)
         if len(service.servers) >= MAX_SERVERS:
             return Refusal(Kind.TOO_MANY_SERVERS_PER_SERVICE, limit=MAX_SERVERS)
-        if self._slots.is_full and entry.endpoint not in service.retained:
-            return Refusal(Kind.TOO_MANY_SERVERS, limit=self._slots.capacity)
+        if self.slots.is_full and entry.endpoint not in service.retained:
+            return Refusal(Kind.TOO_MANY_SERVERS, limit=self.slots.capacity)
         if reason := self._unsupported_reason(key, entry):
             return reason
         server = self._reuse_retained_server(service, entry) or self._new_server(service, entry)
@@ -413,8 +408,8 @@ class Table:
         return Server(entry, server.number, server.value, entry.weight, server.inherited)
 
     def _new_server(self, service: Service, entry: ServerEntry) -> Server:
-        server = self._occupy(service, entry, *self._slots.allocate(service.entry.key, entry))
-        for endpoint, number, value in self._slots.reallocate_inherited(service.entry.key, entry):
+        server = self._occupy(service, entry, *self.slots.allocate(service.entry.key, entry))
+        for endpoint, number, value in self.slots.reallocate_inherited(service.entry.key, entry):
             server.inherited.append(self._occupy(service, replace(entry, endpoint=endpoint), number, value))
         return server
 
@@ -470,7 +465,7 @@ class Table:
         for slot in server.slots():
             _add_traffic(service.value.former, self._traffic(slot.number))
             self._server_filter.discard(slot.entry.endpoint.address)
-        self._slots.release(service.entry.key, server)
+        self.slots.release(service.entry.key, server)
 
     def _unsupported_reason(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
         if entry.forwarding is Forwarding.TUN:
@@ -483,8 +478,8 @@ class Table:
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (self._source_towards(entry.endpoint.address),)
             # This already stores the addresses, for ``_write_server`` to find. If that is not called, they stay unused.
-            if self._snat_addresses.find_or_add(addresses) is None:
-                return Refusal(Kind.TOO_MANY_LOCAL_ADDRESSES, limit=self._snat_addresses.capacity)
+            if self.snat_addresses.find_or_add(addresses) is None:
+                return Refusal(Kind.TOO_MANY_LOCAL_ADDRESSES, limit=self.snat_addresses.capacity)
         return None
 
     def _write_server(self, server: Server) -> None:
@@ -501,7 +496,7 @@ class Table:
             value.tunnel, value.tunnel_port = TUNNELS[entry.tunnel.kind], port_to_network(entry.tunnel.port)
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (source,)
-            first = self._snat_addresses.find_or_add(addresses)  # ``None`` only after the node's address has changed
+            first = self.snat_addresses.find_or_add(addresses)  # ``None`` only after the node's address has changed
             value.snat_first, value.snat_count = (0, 0) if first is None else (first, len(addresses))
         _update_overload(value)
         for slot in server.inherited:
@@ -526,7 +521,7 @@ class Table:
         """Return a server's configured local addresses, or none if it uses only the default, this node's own address."""
         if value.forwarding != FORWARDINGS[Forwarding.FULLNAT]:
             return ()
-        addresses = self._snat_addresses.read_range(value.snat_first, value.snat_count)
+        addresses = self.snat_addresses.read_range(value.snat_first, value.snat_count)
         return () if addresses == (self._source_towards(address_text(bytes(value.address.bytes))),) else addresses
 
     # -- addresses of this node --------------------------------------------------------------------------------
@@ -548,7 +543,7 @@ class Table:
         if entry.forwarding is Forwarding.TUN:
             return bytes(value.outer_source.bytes) != packed(source)
         if entry.forwarding is Forwarding.FULLNAT and not entry.local_addresses:
-            return self._snat_addresses.read_range(value.snat_first, 1) != (source,)
+            return self.snat_addresses.read_range(value.snat_first, 1) != (source,)
         return False
 
     def close_addresses(self, closed: frozenset[str]) -> None:
@@ -571,7 +566,7 @@ class Table:
     def source_index(self, server: Server, source: str) -> int | None:
         """Return the index by which a connection to a FULLNAT server refers to one of the server's source addresses."""
         first: int = server.value.snat_first
-        sources = self._snat_addresses.read_range(first, server.value.snat_count)
+        sources = self.snat_addresses.read_range(first, server.value.snat_count)
         return first + sources.index(source) if source in sources else None
 
     def local_server_addresses(self) -> set[str]:
@@ -583,11 +578,11 @@ class Table:
         """Return the source addresses that FULLNAT uses."""
         values = (server.value for server in self._servers() if server.entry.forwarding is Forwarding.FULLNAT)
         ranges = {(value.snat_first, value.snat_count) for value in values}
-        return {address for first, count in ranges for address in self._snat_addresses.read_range(first, count)}
+        return {address for first, count in ranges for address in self.snat_addresses.read_range(first, count)}
 
     def equivalent_server(self, member: Service, template: Connection) -> ServerEntry | None:
         """Return the server that a group's template selects in ``member``, after the template's own slot has been freed."""
-        freed = self._slots[template.server]
+        freed = self.slots[template.server]
         address = address_text(bytes(freed.address.bytes)) if freed.generation == template.generation + 1 else ""
         return next((server.entry for server in member.servers if server.entry.endpoint.address == address), None)
 
@@ -649,16 +644,9 @@ class Table:
             flood_protection=self._flood_protection.state(service.number, service.value.flags),
         )
 
-    def orphaned_slots(self, server: ServerKey) -> list[int]:
-        """Return the indexes of a removed server that connections still refer to."""
-        return self._slots.orphaned(server)
-
     def server_value(self, number: int) -> ServerValue:
         """Return a copy, which stays valid if the slot is reused."""
-        return ServerValue.from_buffer_copy(self._slots[number])
-
-    def snat_address(self, index: int) -> str:
-        return self._snat_addresses.read_range(index, 1)[0]
+        return ServerValue.from_buffer_copy(self.slots[number])
 
     def is_closed(self, address: str) -> bool:
         """Whether another node holds this VIP."""
@@ -684,10 +672,10 @@ class Table:
                 self._adopt_service(number, self._service_values[number], last_ports.get(number, 0))
         self.ranges = KeyIndex(key for key in self.services if key.last_port)
         numbers = {service.number: service for service in self.services.values()}
-        for number in self._slots.inherited({server.number for server in self._servers()}):
-            self._adopt_inherited(number, numbers.get(self._slots[number].service))
+        for number in self.slots.inherited({server.number for server in self._servers()}):
+            self._adopt_inherited(number, numbers.get(self.slots[number].service))
         self._free_services = SlotAllocator(0, self._instance.maps["services"].max_entries, numbers.keys())
-        self._slots.adopt(set(self.server_numbers()))
+        self.slots.adopt(set(self.server_numbers()))
         self._set_flags()
 
     def _adopt_service(self, number: int, value: ServiceValue, last_port: int) -> None:
@@ -699,7 +687,7 @@ class Table:
             )
             service.entry = replace(service.entry, persistence_group=PersistenceGroup(group.number, group.mark))
         self._lists.adopt(service)
-        service.servers = [self._adopted_server(slot, self._slots[slot]) for slot in service.written]
+        service.servers = [self._adopted_server(slot, self.slots[slot]) for slot in service.written]
         service.by_endpoint = {server.entry.endpoint: server for server in service.servers}
         for server in service.servers:
             self.handshakes.adopt_server(service, server)
@@ -710,7 +698,7 @@ class Table:
 
     def _adopt_inherited(self, number: int, service: Service | None) -> None:
         """Return a slot that no service lists to the server that has inherited it. Without one, its connections are orphaned."""
-        value = self._slots[number]
+        value = self.slots[number]
         entry = server_entry(value, ())
         servers = (
             (server for server in service.servers if server.entry.endpoint.address == entry.endpoint.address) if service else ()

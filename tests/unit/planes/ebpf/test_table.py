@@ -92,7 +92,7 @@ def test_fullnat_server_never_uses_snat_address_of_another_pool(memory: Instance
     table = table_of(memory)
     pool = [f"10.9.0.{last}" for last in range(1, 256)]
     assert table.apply([AddService(ServiceEntry(key=KEY)), fullnat(12)]) == []
-    assert table._snat_addresses.find_or_add(pool) == 1
+    assert table.snat_addresses.find_or_add(pool) == 1
     monkeypatch.setattr(table, "_source_towards", lambda address: "10.0.0.2")
     table.refresh_addresses()
     assert table.services[KEY].servers[0].value.snat_count == 0

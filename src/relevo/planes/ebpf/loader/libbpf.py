@@ -71,10 +71,9 @@ def library() -> ctypes.CDLL:
     return libbpf
 
 
-def require_programs() -> None:
-    """Raise ``PlaneError`` unless every object file exists and is readable."""
-    for name in PROGRAMS:
-        read_object(object_file(name))
+def read_objects() -> dict[str, bytes]:
+    """Return the compiled objects of the ``ebpf`` data plane by name; ``PlaneError`` if one is missing."""
+    return {name: read_object(object_file(name)) for name in PROGRAMS}
 
 
 def read_object(path: Path) -> bytes:

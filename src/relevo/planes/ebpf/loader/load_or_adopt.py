@@ -31,11 +31,11 @@ from relevo.model.port_ranges import DEFAULT_EPHEMERAL_PORTS
 from relevo.planes.ebpf import fullnat_sources, netfilter, syscall
 from relevo.planes.ebpf.connection_table import SEGMENTS
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
-from relevo.planes.ebpf.loader.libbpf import Object, read_object
+from relevo.planes.ebpf.loader.libbpf import Object, read_object, read_objects
 from relevo.planes.ebpf.loader.loaded_instance import LINKS, Instance
 from relevo.planes.ebpf.loader.map_sizes import Sizes
 from relevo.planes.ebpf.loader.pins import ROOT, ensure_bpf_fs, remove_pins
-from relevo.planes.ebpf.object_paths import PROGRAMS, REQUIRED, object_file
+from relevo.planes.ebpf.object_paths import REQUIRED, object_file
 from relevo.planes.ebpf.syscall import Map
 
 STAGING: Final = "staging"
@@ -97,11 +97,6 @@ def try_load_netfilter() -> None:
     """Load the netfilter program, without which an instance bypasses the firewall. Raise ``PlaneError`` if it is rejected."""
     objects = {name: read_object(object_file(name)) for name in ("control", "netfilter")}
     load(objects, TRIAL_SIZES, {}, required=objects).close()
-
-
-def read_objects() -> dict[str, bytes]:
-    """Return the compiled objects by name; ``PlaneError`` if one is missing."""
-    return {name: read_object(object_file(name)) for name in PROGRAMS}
 
 
 def build_directory(objects: Mapping[str, bytes]) -> str:

@@ -25,6 +25,7 @@ from relevo.planes.ebpf import netfilter, syscall
 from relevo.planes.ebpf.control_calls import AdjustRequest
 from relevo.planes.ebpf.layout import ServerValue
 from relevo.planes.ebpf.loader import load_or_adopt
+from relevo.planes.ebpf.loader.libbpf import read_objects
 from relevo.planes.ebpf.loader.load_or_adopt import STAGING
 from relevo.planes.ebpf.loader.loaded_instance import LINKS, Instance
 from relevo.planes.ebpf.loader.map_sizes import Sizes
@@ -40,7 +41,7 @@ COUNTERS: Final = ("active", "inactive", "templates")
 
 def stage(path: Path, sizes: Sizes, owner: tuple[int, int]) -> None:
     """Pin larger maps and their programs for the instance at ``path``, which ``owner`` uses. ``PlaneError`` or ``OSError``."""
-    objects, staging = load_or_adopt.read_objects(), path / STAGING
+    objects, staging = read_objects(), path / STAGING
     build = load_or_adopt.build_directory(objects)
     if not (path / build / netfilter.PROGRAM).exists():  # the kernel does not support it
         del objects["netfilter"]
