@@ -104,7 +104,7 @@ def _build(program: str, path: Path, *, needs_reserve: bool) -> str:
         except (OSError, subprocess.TimeoutExpired) as error:
             return str(error)
         if done.returncode:
-            return done.stderr.strip()
+            return done.stderr.strip() or f"the compiler exited with status {done.returncode}"
         if message := check_stack(fresh, needs_reserve=needs_reserve):
             return message
         fresh.replace(path)  # atomic, so a partial object is never loaded

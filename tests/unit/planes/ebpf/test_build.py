@@ -18,6 +18,7 @@ FAILS = ["sh", "-c", 'printf new > "$0"; echo a mistake >&2; false']
         (2000, WRITES, "", 0, "old", ""),
         (1999, FAILS, "", 1, "old", "a mistake"),
         (1999, ["/no/such/compiler"], "", 1, "old", "/no/such/compiler"),
+        (1999, ["sh", "-c", "kill -9 $$"], "", 1, "old", "status -9"),
         (1999, WRITES, "too deep", 1, "old", "too deep"),
     ],
 )
