@@ -53,8 +53,6 @@ class RejectReason(enum.StrEnum):
 
     NO_DESTINATION = "no_destination"
     """The service has no server, or all have weight 0 or are overloaded."""
-    NO_SERVICE = "no_service"
-    """No service has the address and port."""
     TOO_MANY_CONNECTIONS = "too_many_connections"
     """This node is out of file descriptors."""
     NO_PORT = "no_port"
