@@ -93,7 +93,7 @@ def test_packets_accepted_by_a_queue_are_not_counted_as_filtered(host: HostSetup
     delta = counter_deltas(director)
     with host.queue():
         assert host.serves()
-    assert delta("again_late") > 0
+    assert delta("reinject_late") > 0
     assert delta("drop_filtered") == 0
 
 
@@ -106,7 +106,7 @@ def test_reinjection_overflow_is_counted(host: HostSetup, director: Director, mo
     with host.rules("input", UNRELATED_RULE):
         for _ in range(sent):
             client.send(bytes(60_000))
-        wait_until(lambda: delta("again_from_stack") == sent, 5, "the firewall has accepted all")
+        wait_until(lambda: delta("reinject_from_stack") == sent, 5, "the firewall has accepted all")
         resume.set()
         wait_until(lambda: len(taken) + delta("drop_late") == sent, 5, "each is reinjected or counted")
     assert 0 < delta("drop_late") < sent

@@ -153,12 +153,12 @@ def test_fragments_arrive_in_any_order(
 @families
 def test_server_fragments_without_the_first_do_not_leak_its_address(network: DirectorNetwork, plane: Plane, family: int) -> None:
     with UdpFlow(network, plane, family) as flow, capture_at_client(network) as wire:
-        before = plane.reasons().get("again_held", 0)
+        before = plane.reasons().get("reinject_held", 0)
         send_frames(network, "servers", split_fragments(flow.reply())[1:])
         flow.server.sendto(b"afterwards", flow.peer)
         assert flow.client.recv(100) == b"afterwards"
         assert SERVER[family] not in sources(wire)
-        wait_until(lambda: plane.reasons().get("again_held", 0) == before + 2, 5, "both fragments are held")
+        wait_until(lambda: plane.reasons().get("reinject_held", 0) == before + 2, 5, "both fragments are held")
 
 
 # -- above the MTU -----------------------------------------------------------------------------------------------------

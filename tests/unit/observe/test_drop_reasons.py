@@ -5,4 +5,4 @@ from relevo.planes.ebpf.drop_counters import Reason
 
 
 def test_every_counter_has_a_description():
-    assert [*DESCRIPTIONS] == [reason.counter_name for reason in Reason if reason is not Reason.CONTINUE]
+    assert [*DESCRIPTIONS] == [reason.name.lower() for reason in Reason if reason is not Reason.CONTINUE]

@@ -15,7 +15,7 @@ from relevo.planes.interface import PlaneEvent
 
 
 class Reason(enum.IntEnum):
-    """``enum reason``."""
+    """``enum reason``. Metrics and the status show the names in lower case."""
 
     CONTINUE = 0
     PASS_NOT_IP = 1
@@ -64,22 +64,6 @@ class Reason(enum.IntEnum):
     COUNT_TEMPLATE_FULL = 44
     COUNT_LOG_LOST = 45
 
-    @property
-    def counter_name(self) -> str:
-        """The name in metrics and in ``status``, which must not change."""
-        return _RELEASED_NAMES.get(self, self.name.lower())
-
-
-_RELEASED_NAMES: Final = {
-    Reason.REFUSED_UNVERIFIED: "refused_stranger",
-    Reason.DROP_CHALLENGE_RESET: "drop_proof",
-    Reason.REINJECT_HELD: "again_held",
-    Reason.REINJECT_RELEASED: "again_released",
-    Reason.REINJECT_FRAGMENTS: "again_cut",
-    Reason.REINJECT_LATE: "again_late",
-    Reason.REINJECT_FROM_STACK: "again_from_stack",
-}
-
 
 REPORTED_DROPS: Final = {
     Reason.DROP_TABLE_FULL: "new connections dropped because the connection table is full: raise connection_table_size",
@@ -111,7 +95,7 @@ class DropCounters:
         # A packet that the firewall has queued is counted as dropped until it is accepted, but a metric must never decrease.
         self._filtered = max(self._filtered, counts[Reason.DROP_FILTERED] - counts[Reason.REINJECT_LATE])
         by_reason[Reason.DROP_FILTERED] = self._filtered
-        return {Reason(number).counter_name: count for number, count in by_reason.items() if count}
+        return {Reason(number).name.lower(): count for number, count in by_reason.items() if count}
 
     def new_events(self, counts: Sequence[int]) -> list[PlaneEvent]:
         """Return an event for each counter of ``REPORTED_DROPS`` that has grown since the last call."""
@@ -122,7 +106,7 @@ class DropCounters:
             if counts[reason] > reported:
                 text = f"{counts[reason] - reported} {REPORTED_DROPS[reason]}"
                 # The sync daemon has its own problem, ``sync_fails``, which lasts until it has caught up.
-                subject = "" if reason is Reason.COUNT_SYNC_LOST else reason.counter_name
+                subject = "" if reason is Reason.COUNT_SYNC_LOST else reason.name.lower()
                 events.append(PlaneEvent(text, subject=subject, affects_traffic=reason in CRITICAL_DROPS))
                 self._reported[reason] = counts[reason]
         return events

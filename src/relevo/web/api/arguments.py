@@ -4,7 +4,7 @@
         ConnectionListArguments(client="10.0.0.0/8", limit=5).filter()
         ConnectionFilter(client="10.0.0.0/8"); ValueError (status 400) for an invalid address
 
-Each class is also an OpenAPI schema with a public name (``openapi._SCHEMA_NAMES``). A docstring below a field describes it there
+Each class is also an OpenAPI schema of the same name, which is public. A docstring below a field describes it there
 and in the reference, and ``Meta`` defines the allowed values. Generated clients validate against the schema, and a test sends
 both allowed and forbidden values. Every validation in Python therefore needs an equivalent in the schema.
 """
