@@ -22,7 +22,7 @@ def measure(forwarding: str, rounds: int) -> None:
             time.sleep(1)
             for _ in range(rounds):
                 stopped_at = time.monotonic()
-                rig.stop_daemon("a")
+                rig.a.stop()
                 rig.preempt_by_start()
                 outages.values.append(time.monotonic() - stopped_at)
                 time.sleep(outages.values[-1] + 1)  # TCP's next retransmission may take as long as the outage

@@ -107,10 +107,10 @@ def crashes(program: str, rounds: int = 30) -> dict[str, str]:
             rig.settle()
             with rig.unplugged("a"):
                 started = time.monotonic()
-                rig.kill("a")
+                rig.a.kill()
                 gaps.append(time.monotonic() - started + max(rig.watch(4.5).gap_s.values()) + POLL_INTERVAL_S)
                 rig.hosts["a"].ip(f"address delete {VIP}/24 dev eth0")
-            rig.start("a")
+            rig.a.start()
     return {f"failover time, {rounds} crashes": f"{statistics.median(gaps):.3f} [{min(gaps):.3f}..{max(gaps):.3f}] s"}
 
 

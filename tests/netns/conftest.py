@@ -6,6 +6,7 @@ import contextlib
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -18,6 +19,8 @@ from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from relevo.planes import registry
 from tests.netns.shared_clusters import FILES, SharedCluster, build
+from tests.support.network import CurrentHost
+from tests.support.site import Node
 from tests.support.waiting import wait_until
 
 __all__ = ["FILES", "StartExample", "build"]
@@ -97,6 +100,16 @@ def stage_name(request: pytest.FixtureRequest) -> str:
     if request.param == "namespaces":
         request.getfixturevalue("namespaces")
     return str(request.param)
+
+
+@pytest.fixture
+def node() -> Iterator[Node]:
+    """A node in the network namespace of the test. Unlike ``tmp_path``, its directory is short and readable for all users."""
+    with tempfile.TemporaryDirectory(prefix="r-") as directory, contextlib.ExitStack() as stack:
+        created = Node(CurrentHost(), Path(directory), "127.0.0.1", vip="")
+        stack.callback(created.host.kill_programs)
+        stack.callback(created.stop)
+        yield created
 
 
 def require_plane(plane: str) -> None:

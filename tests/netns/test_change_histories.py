@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
+import sys
 from random import Random
 
 import pytest
 
-from relevo.api import schema
-from relevo.api.client import send_request
-from relevo.errors import ControlError
 from tests.conftest import program
-from tests.netns.change_cluster import SERVERS, VIP, ChangeCluster
+from tests.netns.change_cluster import SERVERS, VIP, ChangeSite
 from tests.scale import seeds
 from tests.support.daemon import LIMIT_S
 from tests.support.network import kill_group
@@ -30,11 +27,11 @@ class History:
 
     EVENTS = ("edit", "edit", "add_include", "delete_include", "reload", "reload", "roll_back", "stop", "interrupt", "edit_peer")
 
-    def __init__(self, cluster: ChangeCluster, seed: int, numbers) -> None:
+    def __init__(self, cluster: ChangeSite, seed: int, numbers) -> None:
         self._cluster = cluster
         self._random = Random(seed)
         self._numbers = numbers
-        self.node, *self._peers = self._random.sample(list(cluster.nodes), 3)
+        self.node, *self._peers = self._random.sample(cluster.nodes, 3)
         self.events = self._random.choices(self.EVENTS, k=self._random.randint(2, 7))
         self.peer_edits = {}
 
@@ -46,21 +43,21 @@ class History:
 
     def delete_include(self):
         for name in sorted(self.texts(self.node).keys() - {"keepalived.conf", "conf.d/shared.conf"})[:1]:
-            self._cluster.file(self.node, name).unlink()
+            self.node.own_file(name).unlink()
 
     def reload(self):
-        assert self._cluster.reload(node=self.node)[0] == 0
+        self.node.reload()
 
     def roll_back(self):
-        self._cluster.reload("--rollback", node=self._random.choice([self.node, *self._peers]))
+        self._random.choice([self.node, *self._peers]).reload("--rollback", status=None)
 
     def stop(self):
-        self._cluster.nodes[self._random.choice(self._peers)].stop()
+        self._random.choice(self._peers).stop()
 
     def interrupt(self):
         self.wait_until_ready()
         step = self._random.choice(INTERRUPTIONS)
-        with self._cluster.begin_reload(*COPY, node=self.node) as command:
+        with self.node.begin_reload(*COPY) as command:
             if any(step in line for line in command.stdout):
                 kill_group(command)
         self.wait_until_ready()
@@ -71,22 +68,15 @@ class History:
         self.peer_edits[peer, name] = self._append(peer, name)
 
     def texts(self, node):
-        directory = self._cluster.file(node, "")
+        directory = node.own_file("")
         return {str(file.relative_to(directory)): file.read_text() for file in directory.rglob("[!.]*.conf")}
 
     def wait_until_ready(self):
-        for name, daemon in self._cluster.nodes.items():
-            if not daemon.is_running:
-                daemon.start("-i", name)
-
-        def is_ready():
-            with contextlib.suppress(ControlError):
-                return send_request(self._cluster.nodes[self.node].run_dir, schema.PrepareCopy())
-
-        wait_until(is_ready, LIMIT_S, "all nodes can take part", interval_s=0.5)
+        self._cluster.start_stopped_nodes()
+        wait_until(self.node.can_begin_change, LIMIT_S, "all nodes can take part", interval_s=0.5)
 
     def _append(self, node, name):
-        port, file = next(self._numbers), self._cluster.file(node, name)
+        port, file = next(self._numbers), node.own_file(name)
         with file.open("a") as opened:
             opened.write(
                 f"virtual_server {VIP} {port} {{\nprotocol TCP\nlb_kind FULLNAT\nreal_server {SERVERS[0]} 80 {{\n}}\n}}\n"
@@ -98,22 +88,21 @@ class History:
 def test_one_command_makes_the_nodes_equal_or_names_the_edit(part, tmp_path):
     program("sshd")
     numbers = itertools.count(10000)
-    with ChangeCluster(tmp_path, "ebpf", 3) as cluster:
+    with ChangeSite(tmp_path, "ebpf", 3) as cluster:
         cluster.start_sshd()
         cluster.start()
-        assert cluster.reload(*COPY)[0] == 0
+        cluster.nodes[0].reload(*COPY)
         for seed in seeds(0, HISTORIES)[part::PARTS]:
             history = History(cluster, seed, numbers)
             for event in history.events:
                 getattr(history, event)()
             history.wait_until_ready()
-            status, output = cluster.reload(*COPY, node=history.node)
-            context = f"seed {seed} on {history.node}: {history.events}\n{output}"
-            assert all(history.texts(peer).get(name) == text for (peer, name), text in history.peer_edits.items()), context
+            sys.stdout.write(f"seed {seed} on {history.node.name}: {history.events}\n")
+            output = history.node.reload(*COPY, status=1 if history.peer_edits else 0)
+            assert all(history.texts(peer).get(name) == text for (peer, name), text in history.peer_edits.items()), output
             if history.peer_edits:
-                refusals = [f"cannot copy to {peer}: its {cluster.etc / name} " for peer, name in history.peer_edits]
-                assert status == 1 and any(refusal in output for refusal in refusals), context
-                status, output = cluster.reload(*COPY, "--force", node=history.node)
-            assert status == 0, context + output
-            assert all(history.texts(node) == history.texts(history.node) for node in cluster.nodes), context
-            assert len({len(daemon.snapshot().balancer.services) for daemon in cluster.nodes.values()}) == 1, context
+                refusals = [f"cannot copy to {peer.name}: its {cluster.etc / name} " for peer, name in history.peer_edits]
+                assert any(refusal in output for refusal in refusals), output
+                history.node.reload(*COPY, "--force")
+            assert all(history.texts(node) == history.texts(history.node) for node in cluster.nodes), output
+            assert len({len(daemon.snapshot().balancer.services) for daemon in cluster.nodes}) == 1, output

@@ -3,27 +3,18 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-import msgspec
 import pytest
 
-from relevo.api import schema
-from relevo.api.client import send_request
-from relevo.errors import ControlError
 from relevo.host.network.ping_group_range import SETTING
-from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
+from relevo.model.snapshot import Snapshot
 from tests.conftest import program
-from tests.netns.conftest import daemon_command
-from tests.support.waiting import wait_until
+from tests.processes import write_script
+from tests.support.site import Node
 from tests.unit.probes.certificates import self_signed
 
-pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
 CONF = """
 global_defs {{
@@ -96,120 +87,65 @@ http {{
 """
 
 
-class Daemon:
-    """A daemon with one real server in a network namespace, and the files that its checks use."""
-
-    def __init__(self, directory: Path, text: str) -> None:
-        self.directory = directory
-        self._server: subprocess.Popen[bytes] | None = None
-        self._spaces = NetworkNamespaces()
-        self._spaces.create("here")
-        directory.chmod(0o755)
-        (directory / "check").write_text(f"#!/bin/sh\nexit $(cat {directory}/status)\n")
-        (directory / "check").chmod(0o755)
-        self.write("status", 0)
-        self.write("number", 0)
-        (directory / "conf").write_text(text.format(directory=directory))
-        with self._spaces.inside("here"), netlink() as ip:
-            bring_up(ip, "lo")
-            self.before = SETTING.read_text()
-            self._process = subprocess.Popen(daemon_command(directory), stderr=(directory / "log").open("w"))
-
-    def serve_pages(self) -> None:
-        """Run nginx with client certificate verification. Initially, nginx and the checks use the same certificate."""
-        certificate, key = self_signed(self.directory)
-        for previous, name in ((certificate, "server.pem"), (key, "server.key")):
-            (self.directory / name).write_bytes(Path(previous).read_bytes())
-        (self.directory / "nginx.conf").write_text(NGINX.format(directory=self.directory))
-        with self._spaces.inside("here"):
-            argv = [program("nginx"), "-e", str(self.directory / "nginx.log"), "-c", str(self.directory / "nginx.conf")]
-            self._server = subprocess.Popen(argv)
-
-    def reload(self) -> None:
-        argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.directory / "run")]
-        subprocess.run(argv, capture_output=True, timeout=20, check=True)
-
-    def write(self, name: str, value: int) -> None:
-        (self.directory / f"{name}.new").write_text(f"{value}\n")
-        os.replace(self.directory / f"{name}.new", self.directory / name)
-
-    def server(self) -> dict[str, Any]:
-        try:
-            return msgspec.to_builtins(send_request(self.directory / "run", schema.Status()).balancer.services[0].servers[0])
-        except (ControlError, IndexError):
-            return {}
-
-    def await_weight(self, weight: int | None) -> None:
-        """Wait until the server has this weight in the data plane or, for ``None``, until it is removed."""
-        wait_until(lambda: self._weight() == (-1 if weight is None else weight), 20.0, f"weight {weight}: {self.server()}")
-
-    def _weight(self) -> int:
-        server = self.server()
-        return -2 if not server or server["in_plane"] is None else (server["weight"] if server["in_plane"] else -1)
-
-    def stop(self) -> str:
-        self._process.terminate()
-        self._process.wait(30)
-        return (self.directory / "log").read_text()
-
-    def echo_range(self) -> str:
-        with self._spaces.inside("here"):
-            return SETTING.read_text()
-
-    def close(self) -> None:
-        if self._process.poll() is None:
-            self._process.kill()
-            self._process.wait()
-        if self._server is not None:
-            self._server.terminate()
-            self._server.wait(10)
-        self._spaces.close()
+def write(node: Node, name: str, value: int) -> None:
+    (node.directory / f"{name}.new").write_text(f"{value}\n")
+    os.replace(node.directory / f"{name}.new", node.directory / name)
 
 
-@pytest.fixture
-def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
-    with tempfile.TemporaryDirectory(prefix="r-") as made:
-        running = Daemon(Path(made), getattr(request, "param", CONF))
-        yield running
-        running.close()
+def wait_for_weight(node: Node, weight: int | None) -> None:
+    """Wait until the only server has this weight in the data plane or, for ``None``, until it is removed."""
+
+    def weights(snapshot: Snapshot) -> list[int | None]:
+        return [server.weight if server.in_plane else None for server in snapshot.balancer.servers]
+
+    node.wait_for(lambda snapshot: weights(snapshot) == [weight], 20.0)
 
 
-def test_misc_file_and_ping_checks_set_server_state_and_weight(daemon: Daemon) -> None:
-    daemon.await_weight(10)
-    wait_until(
-        lambda: (
-            {each["kind"]: each["last_result"] for each in daemon.server()["checks"]}
-            == {"MISC_CHECK": "ok", "FILE_CHECK": "0", "PING_CHECK": "ok"}
-        ),
-        20.0,
-        "every check has passed",
-    )
-    daemon.write("number", 5)
-    daemon.await_weight(15)
-    daemon.write("status", 22)  # sets weight 20, ten more than configured
-    daemon.await_weight(25)
-    daemon.write("status", 1)
-    daemon.await_weight(None)
-    daemon.write("status", 0)
-    daemon.await_weight(15)
-    daemon.write("number", -(2**31))
-    daemon.await_weight(None)
-    daemon.write("number", -20)
-    daemon.await_weight(0)
-    log = daemon.stop()
-    assert "Traceback" not in log
-    assert daemon.echo_range() == daemon.before
+def results(snapshot: Snapshot) -> dict[str, str]:
+    return {check.kind: check.last_result for check in snapshot.balancer.servers[0].checks}
 
 
-@pytest.mark.parametrize("daemon", [TLS_CONF], indirect=True)
-def test_sandboxed_balancer_gets_certificates_and_the_regex_library(daemon: Daemon) -> None:
-    daemon.serve_pages()
-    wait_until(daemon.server, 20.0, "the daemon responds")
-    daemon.reload()  # the files did not exist at startup
-    daemon.await_weight(10)
-    assert daemon.server()["checks"][0]["certificate"]["name"] == "localhost"
-    self_signed(daemon.directory)  # a different CA
-    daemon.reload()
-    daemon.await_weight(None)
-    assert "certificate" in daemon.server()["checks"][0]["last_result"]
-    assert "Traceback" not in daemon.stop()
+def start_nginx(node: Node) -> None:
+    """Run nginx with client certificate verification. Initially, nginx and the checks use the same certificate."""
+    for previous, name in zip(self_signed(node.directory), ("server.pem", "server.key"), strict=True):
+        (node.directory / name).write_bytes(Path(previous).read_bytes())
+    (node.directory / "nginx.conf").write_text(NGINX.format(directory=node.directory))
+    node.host.start([program("nginx"), "-e", node.directory / "nginx.log", "-c", node.directory / "nginx.conf"])
+
+
+def test_misc_file_and_ping_checks_set_server_state_and_weight(node: Node) -> None:
+    echo_range = SETTING.read_text()
+    write_script(node.directory / "check", f"exit $(cat {node.directory}/status)")
+    write(node, "status", 0)
+    write(node, "number", 0)
+    node.start_with(CONF.format(directory=node.directory))
+    wait_for_weight(node, 10)
+    node.wait_for(lambda snapshot: results(snapshot) == {"MISC_CHECK": "ok", "FILE_CHECK": "0", "PING_CHECK": "ok"}, 20.0)
+    for name, value, weight in (
+        ("number", 5, 15),
+        ("status", 22, 25),  # sets weight 20, ten more than configured
+        ("status", 1, None),
+        ("status", 0, 15),
+        ("number", -(2**31), None),
+        ("number", -20, 0),
+    ):
+        write(node, name, value)
+        wait_for_weight(node, weight)
+    node.stop()
+    assert "Traceback" not in node.log()
+    assert SETTING.read_text() == echo_range
+
+
+def test_sandboxed_balancer_gets_certificates_and_the_regex_library(node: Node) -> None:
+    node.start_with(TLS_CONF.format(directory=node.directory))
+    start_nginx(node)
+    node.wait_for(lambda snapshot: snapshot.balancer.servers, 20.0)
+    node.run("reload")  # the files did not exist at startup
+    wait_for_weight(node, 10)
+    assert node.snapshot().balancer.servers[0].checks[0].certificate.name == "localhost"
+    self_signed(node.directory)  # a different CA
+    node.run("reload")
+    wait_for_weight(node, None)
+    assert "certificate" in results(node.snapshot())["SSL_GET"]
+    node.stop()
+    assert "Traceback" not in node.log()

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
-import threading
 import time
 
 import pytest
 
 from relevo.node.balancer.checks.closed_ports import VALID_S
-from relevo.planes import ebpf
-from relevo.planes.ipvs import kernel
-from tests.support.daemon import LIMIT_S, Daemon
-from tests.support.network import FORWARDING, Network
+from tests.netns.conftest import require_plane
+from tests.support.clients import repeating
+from tests.support.daemon import LIMIT_S
+from tests.support.site import Site, family_of
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -41,21 +39,6 @@ virtual_server {vip} {port} {{
 """After the check has failed, ``ebpf`` ends the stream's flow, so that the check gets the errors again."""
 
 
-@contextlib.contextmanager
-def stream(sock, destination):
-    def send():
-        while not stopped.wait(0.002):
-            sock.sendto(b"stream", destination)
-
-    stopped, thread = threading.Event(), threading.Thread(target=send)
-    thread.start()
-    try:
-        yield
-    finally:
-        stopped.set()
-        thread.join()
-
-
 @pytest.mark.parametrize(
     ("plane", "version"),
     [
@@ -65,21 +48,19 @@ def stream(sock, destination):
     ],
 )
 def test_server_is_down_for_as_long_as_its_port_is_closed(plane, version, tmp_path):
-    if reason := (kernel if plane == "ipvs" else ebpf).unavailable_reason():
-        pytest.skip(f"{plane}: {reason}")
-    family, length, address = (socket.AF_INET, 24, "10.{}.0.{}") if version == 4 else (socket.AF_INET6, 64, "fd00:{}::{}")
-    vip, server_address = address.format(72, 1), address.format(71, 11)
-    with Network() as network:
-        node = network.add_host("node", FORWARDING | {"ipv6/conf/all/forwarding": 1})
-        client, server = network.add_host("client"), network.add_host("server", {"ipv6/icmp/ratelimit": 1000})
-        for host, lan, number in ((node, 72, 1), (client, 72, 50), (node, 71, 1), (server, 71, 11)):
-            network.connect(host, f"lan{lan}", f"{address.format(lan, number)}/{length}", interface=f"eth{lan}")
-        daemon = Daemon(node, tmp_path)
+    require_plane(plane)
+    outside, inside = ("10.72.0.0/24", "10.71.0.{}/24") if version == 4 else ("fd00:72::/64", "fd00:71::{}/64")
+    with Site(tmp_path, nodes=1, subnet=outside, forwarding=True) as site:
+        (daemon,) = site.nodes
+        vip, family, server_address = daemon.address, family_of(daemon.address), inside.format(11).partition("/")[0]
+        server = site.add_host("server", {"ipv6/icmp/ratelimit": 1000})
+        site.connect(server, "inside", inside.format(11))
+        site.connect(daemon.host, "inside", inside.format(1), interface="eth1")
         daemon.file.write_text(SERVICE.format(plane=plane, vip=vip, port=PORT, server=server_address, interval_s=INTERVAL_S))
-        network.callback(daemon.stop)
+        site.callback(daemon.stop)
 
         def listen():
-            sock = network.enter_context(server.socket(family, socket.SOCK_DGRAM))
+            sock = site.enter_context(server.socket(family, socket.SOCK_DGRAM))
             sock.bind((server_address, PORT))
             sock.settimeout(LIMIT_S)
             return sock
@@ -89,8 +70,8 @@ def test_server_is_down_for_as_long_as_its_port_is_closed(plane, version, tmp_pa
 
         listener = listen()
         daemon.start()
-        wait_until(lambda: "Gained quorum" in daemon.log(), LIMIT_S, daemon.log)
-        with client.socket(family, socket.SOCK_DGRAM) as sock, stream(sock, (vip, PORT)):
+        daemon.wait_for_log("Gained quorum")
+        with site.client.socket(family, socket.SOCK_DGRAM) as sock, repeating(lambda: sock.sendto(b"stream", (vip, PORT)), 0.002):
             while listener.recv(99) != b"stream":
                 pass
             listener.close()

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.processes import write_script
-from tests.recordings import relevo, replayed
-from tests.support.processes import process_tree
+from tests.recordings import replayed
 from tests.support.two_switch_pair import VRRP, YIELD, TwoSwitchPair
 from tests.support.waiting import wait_until
 
@@ -24,17 +23,27 @@ pytestmark = [
 ]
 
 
-def takeover_by(rig, name):
-    return rig.daemons[name].snapshot().vrrp.instances[0].takeover_by
+@contextlib.contextmanager
+def settled_pair(settings="", wait_s=0.5):
+    with TwoSwitchPair("relevo", extra_config=settings) as rig:
+        rig.settle(wait_s)
+        yield rig
+
+
+def wait_for_takeover_by(node, method):
+    node.wait_for(lambda snapshot: snapshot.vrrp.instances[0].takeover_by == method, 30)
+
+
+def wait_for_report(nodes, text, limit_s):
+    wait_until(lambda: all(text in node.command("status", "--problems").stdout for node in nodes), limit_s, text)
 
 
 def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path):
-    with TwoSwitchPair("relevo") as rig:
-        rig.settle(0.5)
-        wait_until(lambda: takeover_by(rig, "b") == "heartbeats", 30, "b receives the heartbeats of the master")
-        rig.kill("a")
+    with settled_pair() as rig:
+        wait_for_takeover_by(rig.b, "heartbeats")
+        rig.a.kill()
         wait_until(rig.takeovers, 10, "b takes over")
-        subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", str(rig.daemons["b"].run_dir)), check=True, timeout=60)
+        rig.b.run("record", str(tmp_path / "b"))
     _, state, reason = [event for event in replayed(tmp_path / "b") if event[0] == "V"][-1]
     assert state == "MASTER"
     assert float(reason.split("timed out after ")[1].split()[0]) < 2  # adverts alone take 3.6 s
@@ -43,61 +52,52 @@ def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path
 @pytest.mark.full
 @pytest.mark.parametrize(("match", "expected"), [(VRRP, "is losing VRRP adverts"), ("udp dport 8850", "heartbeats are failing")])
 def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, expected):
-    with TwoSwitchPair("relevo") as rig:
-        rig.settle(0.5)
+    with settled_pair() as rig:
         with rig.dropping("b", match):
-            wait_until(lambda: all(expected in rig.problems(name) for name in "ab"), 20, f"both nodes report: {expected}")
-        wait_until(lambda: all("all is well" in rig.problems(name) for name in "ab"), 20, "both nodes recover")
+            wait_for_report(rig.nodes, expected, 20)
+        wait_for_report(rig.nodes, "all is well", 20)
         assert rig.takeovers() == 0
 
 
 @pytest.mark.full
 def test_vrrp_process_restart_causes_no_failover():
-    with TwoSwitchPair("relevo") as rig:
-        rig.settle(0.5)
-        pids = process_tree(rig.daemons["a"].process.pid)
-        (director,) = (pid for pid in pids if "vrrp" in Path(f"/proc/{pid}/comm").read_text())
-        os.kill(pids[0], signal.SIGSTOP)  # delay the replacement, as a thousand instances would
-        os.kill(director, signal.SIGKILL)
+    with settled_pair() as rig:
+        vrrp = rig.a.worker_pid("vrrp")
+        rig.a.process.send_signal(signal.SIGSTOP)  # delay the replacement, as a thousand instances would
+        os.kill(vrrp, signal.SIGKILL)
         rig.watch(1)
-        os.kill(pids[0], signal.SIGCONT)
+        rig.a.process.send_signal(signal.SIGCONT)
         assert rig.watch(5).responders == {"c1": "a", "c2": "a"}
         assert rig.takeovers() == 0
 
 
 def test_stalled_master_loses_its_vip_with_the_yield_policy():
-    with TwoSwitchPair("relevo", extra_config=YIELD) as rig:
-        rig.settle(0.5)
+    with settled_pair(YIELD) as rig:
         with rig.stalled("a"):
-            wait_until(lambda: rig.holders() == "b", 10, "only b has the VIP")
-        wait_until(lambda: rig.holders() == "a", 10, "a has the VIP again")
+            rig.wait_for_holder(rig.b, 10)
+        rig.wait_for_holder(rig.a, 10)
 
 
 @pytest.mark.full
 def test_vip_lifetime_is_renewed_and_removed_when_a_reload_ends_the_yield_policy():
     def is_permanent():
-        with rig.inside("a"):
-            return "dynamic" not in subprocess.check_output(["ip", "address", "show", "eth0"], text=True)
+        return "dynamic" not in rig.a.host.ip("address show eth0")
 
-    with TwoSwitchPair("relevo", extra_config=YIELD) as rig:
-        rig.settle(5)
+    with settled_pair(YIELD, wait_s=5) as rig:
         assert not is_permanent()
-        rig.daemons["a"].file.write_text(rig.daemons["a"].file.read_text().replace("yield", "serve"))
-        rig.daemons["a"].process.send_signal(signal.SIGHUP)
+        rig.a.file.write_text(rig.a.file.read_text().replace("yield", "serve"))
+        rig.a.process.send_signal(signal.SIGHUP)
         wait_until(is_permanent, 10, "the VIP has no lifetime")
-        assert rig.holders() == "a"
-        assert "adding it again" not in rig.daemons["a"].log()
+        assert rig.holders() == [rig.a]
+        assert "adding it again" not in rig.a.log()
 
 
 def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_success(tmp_path):
     script = write_script(tmp_path / "fence", f'echo "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works')
-    with TwoSwitchPair("relevo", extra_config=f"fence_script {script} root") as rig:
-        rig.settle(0.5)
-        wait_until(lambda: takeover_by(rig, "b") == "fencing", 30, "b receives the heartbeats of the master")
+    with settled_pair(f"fence_script {script} root") as rig:
+        wait_for_takeover_by(rig.b, "fencing")
         with rig.unplugged("a"):
-            wait_until(
-                lambda: "is unreachable and has not been fenced" in rig.problems("b"), 10, "b reports that the script fails"
-            )
+            wait_for_report([rig.b], "is unreachable and has not been fenced", 10)
             assert (rig.watch(4).split_brain_s, rig.takeovers()) == (0, 0)
             (tmp_path / "works").touch()
             wait_until(lambda: rig.takeovers() == 1, 15, "b takes over")
@@ -107,10 +107,9 @@ def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_succes
 @pytest.mark.full
 def test_hanging_fence_script_is_reported_and_terminated_when_the_master_returns(tmp_path):
     script = write_script(tmp_path / "fence", f"echo $$ > {tmp_path}/pid\nexec sleep 100")
-    with TwoSwitchPair("relevo", extra_config=f"fence_script {script} root") as rig:
-        rig.settle(0.5)
+    with settled_pair(f"fence_script {script} root") as rig:
         with rig.unplugged("a"):
-            wait_until(lambda: "fence_script is still running" in rig.problems("b"), 20, "b reports the script")
+            wait_for_report([rig.b], "fence_script is still running", 20)
         process = Path("/proc", (tmp_path / "pid").read_text().strip())
         wait_until(lambda: not process.exists(), 10, "the script has ended")
-        assert (rig.holders(), rig.takeovers()) == ("a", 0)
+        assert (rig.holders(), rig.takeovers()) == ([rig.a], 0)

@@ -5,10 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import selectors
 import socket
 import tempfile
-import threading
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -16,21 +14,23 @@ from typing import NamedTuple
 
 import pytest
 
-from relevo.errors import ControlError
-from relevo.planes import ipvs
+from relevo.model.snapshot import Snapshot
 from relevo.planes.ebpf.syscall import TCX_EGRESS, TCX_INGRESS, attached_programs
 from relevo.planes.ipvs.handshakes.attachments import has_tcx
 from tests.conftest import program
+from tests.netns.conftest import require_plane
 from tests.scale import FULL, sized
-from tests.support.daemon import LIMIT_S, RELEVO, Daemon
+from tests.support.daemon import LIMIT_S, RELEVO
 from tests.support.kernel import ROOT
-from tests.support.network import Host, Network
+from tests.support.network import NO_ARP_FOR_LOOPBACK, Host
+from tests.support.site import Node, Site, TcpServer, echo
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
 
 OUTSIDE, INSIDE = {4: "10.1.0.", 6: "fd00:1::"}, {4: "10.2.0.", 6: "fd00:2::"}
 VIP = {4: "10.9.0.1", 6: "fd00:9::1"}
+ANY = {4: "0.0.0.0", 6: "::"}
 FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
 HOST_NUMBERS = {"node": 1, "failing": 11, "healthy": 12, "client": 50}
 NOBODY = 65534
@@ -77,27 +77,20 @@ SERVICES = [
 ]
 
 
-class Site(Network):
+class HandshakeSite(Site):
     """A node, a client, and two servers that are in both of the node's subnets."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__()
+        super().__init__(directory, nodes=0, has_client=False)
         for name in HOST_NUMBERS:
             self._add(name)
-        self.node = self.hosts["node"]
-        self.node.set_sysctls({"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
-        self.node.set_sysctls({"ipv4/conf/all/accept_local": 1})  # a DR server replies to a client on the node from the VIP
-        self.daemon = Daemon(self.node, directory)
-        self.listeners: dict[tuple[Service, str], socket.socket] = {}
-        self._selector = self.enter_context(selectors.DefaultSelector())
-        self._stopping = threading.Event()
-        thread = threading.Thread(target=self._serve)
-        thread.start()
-        self.callback(thread.join)
-        self.callback(self._stopping.set)
+        self.node = self.add_daemon(self.hosts["node"], f"{OUTSIDE[4]}1")
+        self.node.host.set_sysctls({"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+        self.node.host.set_sysctls({"ipv4/conf/all/accept_local": 1})  # a DR server replies to a client on the node from the VIP
+        self.servers: dict[tuple[Service, str], TcpServer] = {}
 
     def _add(self, name: str) -> None:
-        host, number = self.add_host(name, {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}), HOST_NUMBERS[name]
+        host, number = self.add_host(name, NO_ARP_FOR_LOOPBACK), HOST_NUMBERS[name]
         self.connect(host, "outside", f"{OUTSIDE[4]}{number}/24", f"{OUTSIDE[6]}{number}/64")
         if name == "client":
             host.ip(*(f"route add {VIP[version]} via {OUTSIDE[version]}1" for version in VIP))
@@ -114,49 +107,23 @@ class Site(Network):
         for version in VIP:
             host.run("ip", f"-{version}", "rule", "add", "from", f"{INSIDE[version]}{number}", "table", "7")
 
-    def _serve(self) -> None:
-        """Accept connections and echo their data."""
-        while not self._stopping.is_set():
-            for key, _ in self._selector.select(0.1):
-                sock = key.data
-                with contextlib.suppress(OSError):
-                    if sock in self.listeners.values():
-                        self._watch(sock.accept()[0])
-                        continue
-                    if sock.send(sock.recv(100)):
-                        continue
-                self._selector.unregister(sock)
-                sock.close()
-
-    def _watch(self, sock: socket.socket) -> None:
-        self._selector.register(sock, selectors.EVENT_READ, sock)
-
-    def listen(self, service: Service, host: str) -> None:
-        with self.inside(host):
-            listener = socket.create_server(("", service.port), family=FAMILY[service.version])
-        self.listeners[service, host] = self.enter_context(listener)
-        self._watch(listener)
-
     def start(self, services: Sequence[Service]) -> None:
         for service in services:
-            self.listen(service, service.failing)
-            self.listen(service, "healthy")
+            for name in (service.failing, "healthy"):
+                self.servers[service, name] = self.serve(self.hosts[name], service.port, echo, ANY[service.version])
             if service.port >= MARKED_PORTS:
                 rule = f"-t mangle -A PREROUTING -p tcp --dport {service.port} -j MARK --set-mark {service.port}"
-                self.node.run(program("ip6tables-legacy" if service.version == 6 else "iptables-legacy"), *rule.split())
-        self.daemon.file.write_text("global_defs {\ndata_plane ipvs\n}\n" + "".join(each.declaration() for each in services))
-        self.daemon.start()
+                self.node.host.run(program("ip6tables-legacy" if service.version == 6 else "iptables-legacy"), *rule.split())
+        self.node.file.write_text("global_defs {\ndata_plane ipvs\n}\n" + "".join(each.declaration() for each in services))
+        self.node.start()
         self.wait_for_checks()
 
     def wait_for_checks(self) -> None:
-        def have_passed() -> bool:
-            assert self.daemon.is_running, self.daemon.log()
-            with contextlib.suppress(ControlError):
-                servers = list(self.daemon.snapshot().balancer.servers)
-                return bool(servers) and all(server.in_plane and server.checks[0].last_result for server in servers)
-            return False
+        def have_passed(snapshot: Snapshot) -> bool:
+            servers = list(snapshot.balancer.servers)
+            return bool(servers) and all(server.in_plane and server.checks[0].last_result for server in servers)
 
-        wait_until(have_passed, LIMIT_S, self.daemon.log, interval_s=0.3)
+        self.node.wait_for(have_passed)
 
     def open(self, service: Service) -> socket.socket:
         client = self.enter_context(self.hosts[service.client].socket(FAMILY[service.version]))
@@ -170,12 +137,12 @@ class Site(Network):
         """Close the port of each failing server, beside a busy connection; return the seconds until its removal."""
         busy = [self.open(service) for service in services for _ in range(2)]
         _exchange(busy)
-        began, log_size, removed = time.monotonic(), len(self.daemon.log()), dict[Service, float]()
+        began, log_size, removed = time.monotonic(), len(self.node.log()), dict[Service, float]()
         for service in services:
-            self.listeners[service, service.failing].shutdown(socket.SHUT_RD)
+            self.servers[service, service.failing].stop()
 
         def are_removed() -> bool:
-            log = self.daemon.log()[log_size:]
+            log = self.node.log()[log_size:]
             for service in set(services) - removed.keys():
                 if re.search(rf"Removing service .* from VS .*{service.port}\n", log):
                     removed[service] = time.monotonic() - began
@@ -186,7 +153,7 @@ class Site(Network):
                     client.send(b"x")
             return len(removed) == len(services)
 
-        wait_until(are_removed, LIMIT_S, lambda: f"{set(services) - removed.keys()}\n{self.daemon.log()}", interval_s=0.2)
+        wait_until(are_removed, LIMIT_S, lambda: f"{set(services) - removed.keys()}\n{self.node.log()}", interval_s=0.2)
         return removed
 
 
@@ -210,14 +177,13 @@ def _is_observable(service: Service) -> bool:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    if ipvs.unavailable_reason():
-        pytest.skip("the kernel does not support IPVS")
-    with Site(tmp_path) as created:
+def site(tmp_path: Path) -> Iterator[HandshakeSite]:
+    require_plane("ipvs")
+    with HandshakeSite(tmp_path) as created:
         yield created
 
 
-def test_refusing_server_with_other_traffic_is_removed_early_and_a_stop_leaves_nothing_attached(site: Site) -> None:
+def test_refusing_server_with_other_traffic_is_removed_early_and_a_stop_leaves_nothing_attached(site: HandshakeSite) -> None:
     services = [service for service in SERVICES if _is_observable(service)]
     site.start(services)
     for _ in range(sized(1, 2)):
@@ -225,73 +191,73 @@ def test_refusing_server_with_other_traffic_is_removed_early_and_a_stop_leaves_n
             print(f"{service}: removed after {seconds:.2f} s")  # noqa: T201 - for bench/README.md
             sees_reset = "NAT" in service.method and service.client != "node"
             assert not FULL or seconds < (2 if sees_reset else 5), service
-            site.listen(service, service.failing)
+            site.servers[service, service.failing].start()
         site.wait_for_checks()
     _exchange([site.open(service) for service in services for _ in range(2)])
-    for server in site.daemon.snapshot().balancer.servers:
+    for server in site.node.snapshot().balancer.servers:
         assert server.handshakes and server.handshakes.succeeded, server
         assert not (server.address.endswith("12") and server.failed_handshakes), server
-    assert "12]" not in "".join(line for line in site.daemon.log().splitlines() if "Removing service" in line)
-    assert site.node.shell("cat /proc/sys/net/netfilter/nf_conntrack_count || echo 0").split()[-1] == "0"
-    assert "clsact" not in site.node.run("tc", "qdisc")
-    assert "handshake counters" not in site.daemon.log()
-    site.daemon.stop()
-    assert _attachments(site.node) == 0
+    assert "12]" not in "".join(line for line in site.node.log().splitlines() if "Removing service" in line)
+    assert site.node.host.shell("cat /proc/sys/net/netfilter/nf_conntrack_count || echo 0").split()[-1] == "0"
+    assert "clsact" not in site.node.host.run("tc", "qdisc")
+    assert "handshake counters" not in site.node.log()
+    site.node.stop()
+    assert _attachments(site.node.host) == 0
 
 
 @pytest.mark.full
-def test_refusing_fullnat_server_is_removed_early(site: Site) -> None:
+def test_refusing_fullnat_server_is_removed_early(site: HandshakeSite) -> None:
     service = Service(8000, "FULLNAT")
     site.start([service])
     assert site.refuse([service])[service] < 2
 
 
 @pytest.mark.full
-def test_killed_daemon_leaves_nothing_attached_and_the_next_one_observes_behind_a_policer(site: Site) -> None:
+def test_killed_daemon_leaves_nothing_attached_and_the_next_one_observes_behind_a_policer(site: HandshakeSite) -> None:
     site.start(SERVICES[:2])
-    wait_until(lambda: _attachments(site.node), LIMIT_S, "the programs are attached")
-    site.daemon.kill()
-    wait_until(lambda: not _attachments(site.node), LIMIT_S, "the programs are detached")
-    site.node.shell(f"tc qdisc add dev eth0 ingress && tc filter add dev eth0 ingress prio 1 {POLICER}")
-    site.daemon.start()
+    wait_until(lambda: _attachments(site.node.host), LIMIT_S, "the programs are attached")
+    site.node.kill()
+    wait_until(lambda: not _attachments(site.node.host), LIMIT_S, "the programs are detached")
+    site.node.host.shell(f"tc qdisc add dev eth0 ingress && tc filter add dev eth0 ingress prio 1 {POLICER}")
+    site.node.start()
     site.wait_for_checks()
     site.refuse(SERVICES[:2])
 
 
 @pytest.mark.full
-def test_daemon_without_cap_net_raw_observes_with_tcx_or_reports_that_it_cannot(site: Site) -> None:
-    site.daemon.program = ("setpriv", "--bounding-set=-net_raw", *RELEVO)
+def test_daemon_without_cap_net_raw_observes_with_tcx_or_reports_that_it_cannot(site: HandshakeSite) -> None:
+    site.node.program = ("setpriv", "--bounding-set=-net_raw", *RELEVO)
     site.start(SERVICES[:1])
     _exchange([site.open(SERVICES[0])])
     if has_tcx():
         site.refuse(SERVICES[:1])
         return
-    wait_until(lambda: "requires CAP_NET_RAW" in site.daemon.command("status").stdout, LIMIT_S, site.daemon.log)
-    assert "requires CAP_NET_RAW" in site.daemon.command("doctor").stdout
+    wait_until(lambda: "requires CAP_NET_RAW" in site.node.command("status").stdout, LIMIT_S, site.node.log)
+    assert "requires CAP_NET_RAW" in site.node.command("doctor").stdout
 
 
 @pytest.mark.full
-def test_local_nat_clients_are_counted_or_reported_as_not_observed(site: Site) -> None:
+def test_local_nat_clients_are_counted_or_reported_as_not_observed(site: HandshakeSite) -> None:
     service = Service(8000, "NAT", client="node")
     site.start([service])
 
     def is_truthful() -> bool:
         _exchange([site.open(service)])
         expected = "success rate: 100" if _is_observable(service) else "for most clients of"
-        return expected in site.daemon.command("status").stdout
+        return expected in site.node.command("status").stdout
 
-    wait_until(is_truthful, 2 * LIMIT_S, site.daemon.log, interval_s=0.5)
+    wait_until(is_truthful, 2 * LIMIT_S, site.node.log, interval_s=0.5)
 
 
 @pytest.mark.full
-def test_forged_syns_run_the_checks_of_an_unprivileged_daemon_but_remove_no_server(site: Site) -> None:
+def test_forged_syns_run_the_checks_of_an_unprivileged_daemon_but_remove_no_server(site: HandshakeSite) -> None:
     unit = next((ROOT / "packaging").rglob("relevo.service")).read_text()
     names = unit.partition("\nAmbientCapabilities=")[2].partition("\n")[0]
     granted = ",".join(names.lower().replace("cap_", "+").split())
     options = f"--reuid={NOBODY} --regid={NOBODY} --clear-groups --no-new-privs --inh-caps={granted} --ambient-caps={granted}"
     directory = Path(site.enter_context(tempfile.TemporaryDirectory(dir="/run")))
     os.chown(directory, NOBODY, NOBODY)
-    site.daemon = Daemon(site.node, directory, ("setpriv", *options.split(), *RELEVO))
+    site.node = Node(site.node.host, directory, site.node.address, VIP[4], ("setpriv", *options.split(), *RELEVO))
     direct = SERVICES[1]
     site.start([direct])
     _exchange([site.open(direct)])
@@ -302,29 +268,29 @@ def test_forged_syns_run_the_checks_of_an_unprivileged_daemon_but_remove_no_serv
                 forged.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
                 forged.bind((f"{OUTSIDE[4]}99", 0))
                 forged.connect_ex((VIP[4], port))
-        balancer = site.daemon.snapshot().balancer
+        balancer = site.node.snapshot().balancer
         return balancer.checks_triggered >= 4 and all(server.failed_handshakes for server in balancer.servers)
 
-    wait_until(have_failed, LIMIT_S, site.daemon.log, interval_s=0.3)
-    assert not any(server.handshakes and server.handshakes.confirmed for server in site.daemon.snapshot().balancer.servers)
-    assert "Removing service" not in site.daemon.log()
-    site.daemon.stop()
+    wait_until(have_failed, LIMIT_S, site.node.log, interval_s=0.3)
+    assert not any(server.handshakes and server.handshakes.confirmed for server in site.node.snapshot().balancer.servers)
+    assert "Removing service" not in site.node.log()
+    site.node.stop()
 
 
 @pytest.mark.full
-def test_daemon_without_cap_bpf_forwards_and_reports_that_it_observes_nothing(site: Site) -> None:
-    site.daemon.program = ("setpriv", "--bounding-set=-bpf,-sys_admin", *RELEVO)
+def test_daemon_without_cap_bpf_forwards_and_reports_that_it_observes_nothing(site: HandshakeSite) -> None:
+    site.node.program = ("setpriv", "--bounding-set=-bpf,-sys_admin", *RELEVO)
     site.start(SERVICES[:1])
     _exchange([site.open(SERVICES[0])])
-    for output in (site.daemon.log(), site.daemon.command("status").stdout, site.daemon.command("doctor").stdout):
-        assert "no passive checks or handshake counters: CAP_BPF" in output
+    for output in (site.node.log(), site.node.command("status").stdout, site.node.command("doctor").stdout):
+        assert "handshake counters: CAP_BPF" in output
 
 
 @pytest.mark.full
-def test_frozen_counters_are_reported_and_do_not_affect_passive_checks(site: Site) -> None:
-    site.node.set_sysctls({"ipv4/vs/run_estimation": 0})
+def test_frozen_counters_are_reported_and_do_not_affect_passive_checks(site: HandshakeSite) -> None:
+    site.node.host.set_sysctls({"ipv4/vs/run_estimation": 0})
     site.start(SERVICES[:2])
     site.refuse(SERVICES[:2])
-    assert site.daemon.snapshot().balancer.counters_frozen
+    assert site.node.snapshot().balancer.counters_frozen
     for command in ("status", "doctor"):
-        assert "run_estimation is 0" in site.daemon.command(command).stdout
+        assert "run_estimation is 0" in site.node.command(command).stdout

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from relevo.planes.ipvs import kernel
-from tests.netns.conftest import START_LIMIT_S
-from tests.netns.single_daemon import daemon, directory, no_daemon_is_left
+from tests.netns.conftest import require_plane
 from tests.processes import write_script
-from tests.support.waiting import wait_until
-
-__all__ = ["directory", "no_daemon_is_left"]  # fixtures
+from tests.support.site import Node
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
@@ -39,15 +34,12 @@ virtual_server 192.0.2.80 80 {{
 """
 
 
-def test_first_script_of_a_backup_clears_the_table_for_good(directory: Path, tmp_path: Path) -> None:
-    if reason := kernel.unavailable_reason():
-        pytest.skip(reason)
-    subprocess.run(["ip", "address", "add", "192.0.2.1/24", "dev", "eth0"], check=True)
-    found, log = tmp_path / "found", tmp_path / "log"
-    script = write_script(tmp_path / "clear", f"ipvsadm -Sn > {found}; ipvsadm -C")
-    with log.open("w") as stderr:
-        daemon(directory, BACKUP.format(script=script), stderr=stderr)
-    wait_until(lambda: "Gained quorum" in log.read_text(), START_LIMIT_S, log.read_text)
-    wait_until(lambda: "restores them when it becomes master" in log.read_text(), 30.0, log.read_text)
+def test_first_script_of_a_backup_clears_the_table_for_good(node: Node, tmp_path: Path) -> None:
+    require_plane("ipvs")
+    node.host.ip("address add 192.0.2.1/24 dev eth0")
+    found = tmp_path / "found"
+    node.start_with(BACKUP.format(script=write_script(tmp_path / "clear", f"ipvsadm -Sn > {found}; ipvsadm -C")))
+    node.wait_for_log("Gained quorum")
+    node.wait_for_log("restores them", 30.0)
     assert "-A -t 192.0.2.80:80" in found.read_text()
-    assert subprocess.run(["ipvsadm", "-Sn"], capture_output=True, text=True, check=True).stdout == ""
+    assert node.host.run("ipvsadm", "-Sn") == ""

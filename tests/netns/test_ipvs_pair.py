@@ -12,8 +12,9 @@ import pytest
 from relevo.planes.ipvs import kernel
 from relevo.wire.cluster import ipvs_sync
 from relevo.wire.netlink.ipvs_netlink import DaemonState
-from tests.support.daemon import LIMIT_S, Daemon
-from tests.support.network import FORWARDING, Network
+from tests.netns.conftest import require_plane
+from tests.support.network import FORWARDING
+from tests.support.site import Site
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -43,18 +44,14 @@ virtual_server 192.0.2.80 80 {{
 
 
 @pytest.fixture
-def pair(tmp_path):
-    """The network and two daemons. The first has the higher priority, and no IP forwarding."""
-    if reason := kernel.unavailable_reason():
-        pytest.skip(reason)
-    with Network() as network:
-        daemons = []
-        for number, sysctls in ((1, {}), (2, FORWARDING)):
-            host = network.add_host(f"node{number}", sysctls)
-            network.connect(host, "lan", f"192.0.2.{number}/24")
-            daemons.append(Daemon(host, tmp_path / host.name))
-            daemons[-1].file.write_text(FILE.format(priority=200 - number))
-        yield network, *daemons
+def site(tmp_path):
+    """The first node has the higher priority, and no IP forwarding."""
+    require_plane("ipvs")
+    with Site(tmp_path) as created:
+        created.nodes[1].host.set_sysctls(FORWARDING)
+        for node, priority in zip(created.nodes, (199, 198), strict=True):
+            node.file.write_text(FILE.format(priority=priority))
+        yield created
 
 
 def send_entry(host, client_port):
@@ -77,19 +74,17 @@ def connections(daemon):
         return Path("/proc/thread-self/net/ip_vs_conn").read_text()
 
 
-def test_node_preempts_only_with_forwarding_and_then_stops_accepting_sync_messages(pair):
-    network, first, second = pair
-    sender = network.add_host("sender")
-    network.connect(sender, "lan", "192.0.2.50/24")
+def test_node_preempts_only_with_forwarding_and_then_stops_accepting_sync_messages(site):
+    first, second = site.nodes
     second.start()
     second.wait_for_state("MASTER")
     first.start()
-    wait_until(lambda: "because this node cannot forward" in first.log(), LIMIT_S, first.log)
+    first.wait_for_log("because this node cannot forward")
     assert (first.state(), first.snapshot().vrrp.instances[0].waiting) == ("BACKUP", "cannot_forward")
 
     first.host.set_sysctls(FORWARDING)
     first.wait_for_state("MASTER")
     wait_until(lambda: sync_daemons(first) == [DaemonState.MASTER], 30, "the master stops listening")
-    send_entry(sender, 0xABCD)
+    send_entry(site.client, 0xABCD)
     wait_until(lambda: " ABCD " in connections(second), 30, "the backup has the entry")
     assert " ABCD " not in connections(first)

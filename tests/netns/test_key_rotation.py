@@ -131,12 +131,12 @@ def fencing_pair() -> Iterator[TwoSwitchPair]:
     settings = f'{YIELD}\nscript_user root\nfence_timeout 5\nfence_script "/bin/sh -c true"'
     with TwoSwitchPair("relevo", extra_config=settings) as pair:
         pair.settle(0)
-        await_heartbeats(pair.daemons["b"])
+        await_heartbeats(pair.b)
         yield pair
 
 
 def assert_backup_fences_before_its_takeover(pair: TwoSwitchPair) -> None:
-    backup = pair.daemons["b"]
+    backup = pair.b
     offset = len(backup.log())
     with pair.unplugged("a"):
         wait_until(lambda: "Entering MASTER STATE" in backup.log()[offset:], LIMIT_S, "b is master")
@@ -146,14 +146,14 @@ def assert_backup_fences_before_its_takeover(pair: TwoSwitchPair) -> None:
 @pytest.mark.full
 def test_fencing_works_after_every_reload_of_a_key_rotation(fencing_pair: TwoSwitchPair) -> None:
     pair, directory = fencing_pair, fencing_pair.directory
-    for _ in rotate([pair.daemons["b"], pair.daemons["a"]], directory / "key", write_key(directory / "new")):
+    for _ in rotate([pair.b, pair.a], directory / "key", write_key(directory / "new")):
         assert_backup_fences_before_its_takeover(pair)
         pair.settle(0)
 
 
 @pytest.mark.full
 def test_fencing_works_after_a_key_is_replaced_without_an_overlap(fencing_pair: TwoSwitchPair) -> None:
-    backup = fencing_pair.daemons["b"]
+    backup = fencing_pair.b
     reload_with_keys(backup, write_key(fencing_pair.directory / "new"))
     wait_until(lambda: backup.snapshot().balancer.unreachable_directors, LIMIT_S, "the hellos of a are rejected")
     backup.run("cluster", "status", status=1)

@@ -12,8 +12,9 @@ from relevo.api import schema
 from relevo.host.running_kernel import kernel_version
 from relevo.model import ServerMode
 from relevo.planes.ipvs import kernel, listing
-from tests.netns.master_change.rig import FILLER_PORTS, KEEPALIVED, PartitionablePair, Setup, without_reused_ports
+from tests.netns.master_change.rig import FILLER_PORTS, TRANSFER_LIMIT_S, PartitionablePair, Setup, without_reused_ports
 from tests.support.daemon import LIMIT_S, RELEVO
+from tests.support.site import KEEPALIVED
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -31,7 +32,7 @@ def filled_pair(refusal, **options):
     """Node a is master, and only it has the entries. The file has only keepalived's keywords."""
     if reason := refusal or kernel.unavailable_reason():
         pytest.skip(reason)
-    with contextlib.closing(PartitionablePair(Setup(plane="auto", key=False, advert_s=1.0, filler=ENTRIES, **options))) as pair:
+    with PartitionablePair(Setup(plane="auto", key=False, advert_s=1.0, filler=ENTRIES, **options)) as pair:
         pair.start()
         pair.fill_table()
         yield pair
@@ -40,7 +41,7 @@ def filled_pair(refusal, **options):
 @pytest.fixture(scope="module", params=["NAT", "DR"])
 def rig(request, namespace_refusal):
     with filled_pair(namespace_refusal, forwarding=request.param) as pair:
-        assert pair.entries("a") >= ENTRIES
+        assert pair.entries() >= ENTRIES
         yield pair
 
 
@@ -56,12 +57,12 @@ def run_under_load(rig, changes):
 
 
 def test_listing_does_not_delay_the_removal_of_a_server(rig):
-    undisturbed_s = rig.removal_s("a")
+    undisturbed_s = rig.removal_s()
     delays = []
     with ThreadPoolExecutor() as pool:
-        listed = pool.submit(rig.request, "a", schema.Connections(limit=1))
+        listed = pool.submit(rig.a.request, schema.Connections(limit=1), TRANSFER_LIMIT_S)
         while not listed.done():
-            delays.append(rig.removal_s("a") - undisturbed_s)
+            delays.append(rig.removal_s() - undisturbed_s)
             time.sleep(0.2)
     print(f"longest delay of {len(delays)} removals: {max(delays):.2f} s")  # noqa: T201
     assert listed.result().total >= ENTRIES
@@ -74,7 +75,7 @@ def test_preemptions_and_planned_failovers_lose_no_connection(rig):
     print(*result.losses, sep="\n")  # noqa: T201
     assert without_reused_ports(result.losses, rig.setup) == [], rig.logs()
     assert result.held == HELD
-    assert rig.entries("a") > 0.9 * ENTRIES, "the listing omits only as many entries as expire meanwhile"
+    assert rig.entries() > 0.9 * ENTRIES, "the listing omits only as many entries as expire meanwhile"
 
 
 def test_one_arm_nat_loses_no_more_connections_than_with_keepalived(namespace_refusal):
@@ -90,6 +91,6 @@ def test_all_udp_flows_of_a_removed_server_expire(namespace_refusal):
     if kernel_version() < listing.LINEAR_SINCE:
         pytest.skip("this kernel does not list so large a table for a removed server")
     with filled_pair(namespace_refusal) as pair:
-        assert pair.flows_of_first_filler("a") == ENTRIES // len(FILLER_PORTS)
-        pair.set_filler_server("a", ServerMode.MAINT)
-        wait_until(lambda: pair.flows_of_first_filler("a") == 0, LIMIT_S, "the flows have expired", interval_s=2)
+        assert pair.flows_of_first_filler() == ENTRIES // len(FILLER_PORTS)
+        pair.set_filler_server(ServerMode.MAINT)
+        wait_until(lambda: pair.flows_of_first_filler() == 0, LIMIT_S, "the flows have expired", interval_s=2)

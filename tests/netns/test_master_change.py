@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
 import time
 from collections.abc import Iterator
 
 import pytest
 
-from relevo.planes import ebpf
-from relevo.planes.ipvs import kernel
+from relevo.planes import registry
 from tests.conftest import program
 from tests.netns.master_change.rig import UNSYNCED_S, PartitionablePair, Setup, is_cut_off, without_reused_ports
+from tests.support.site import family_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -40,11 +39,11 @@ SETUPS = {
 )
 def rig(request: pytest.FixtureRequest, namespace_refusal: str) -> Iterator[PartitionablePair]:
     setup = SETUPS[request.param]
-    if reason := namespace_refusal or (kernel if setup.plane == "ipvs" else ebpf).unavailable_reason():
+    if reason := namespace_refusal or registry.unavailable_reason(setup.plane):
         pytest.skip(f"{setup.plane}: {reason}")
     if setup.fwmark:
         program("nft")
-    with contextlib.closing(PartitionablePair(setup)) as created:
+    with PartitionablePair(setup) as created:
         created.start()
         yield created
 
@@ -82,9 +81,7 @@ def test_end_of_a_partition_loses_no_connection_of_either_side(rig: Partitionabl
 @pytest.mark.full
 def test_connection_that_no_node_has_is_reset_after_a_takeover(rig: PartitionablePair) -> None:
     """The grace period is limited, so a client whose connection was lost in a crash still gets a reset."""
-    with rig.inside("client-a"):
-        sock = socket.socket(socket.AF_INET6 if rig.setup.ipv6 else socket.AF_INET)
-    with sock:
+    with rig.hosts["client-a"].socket(family_of(rig.vip)) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)  # connects without a handshake
         sock.connect((rig.vip, 81))
         sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, TCP_REPAIR_OFF_WITHOUT_PROBE)

@@ -7,16 +7,11 @@ from __future__ import annotations
 
 import re
 import socket
-import subprocess
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
-from relevo.api import schema
-from relevo.api.client import send_request
 from relevo.cli.connections import connections
 from relevo.cli.events import events
 from relevo.cli.explain import explain
@@ -25,7 +20,7 @@ from relevo.cli.server import server
 from relevo.cli.status import status
 from relevo.cli.trace import trace
 from relevo.web.prometheus_metrics import exposition
-from tests.netns.conftest import daemon_command
+from tests.support.site import Node
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -89,27 +84,23 @@ SORRY = "10.0.0.9"
 
 
 @pytest.fixture
-def directory() -> Iterator[Path]:
-    """The directory of a running daemon. Its mail server refuses connections, so the emails stay in the spool."""
-    with tempfile.TemporaryDirectory(prefix="r-") as made, socket.socket() as closed, open(f"{made}/log", "w") as log:
+def node(node: Node) -> Iterator[Node]:
+    """A running node. Its mail server refuses connections, so the emails stay in the spool."""
+    with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         text = CONF.format(closed=closed.getsockname()[1])
         for name, (protocol, real) in SERVICES.items():
             more = {"192.0.2.2 53": f"sorry_server {SORRY} 53", "fwmark 6": "ip_family inet6"}.get(name, "")
             text += SERVICE.format(name=name, protocol=protocol, server=real, more=more)
-        Path(made, "conf").write_text(text)
-        with subprocess.Popen(daemon_command(Path(made)), stderr=log) as daemon:
-            try:
-                wait_until(lambda: "Entering MASTER" in Path(made, "log").read_text(), 20, "the daemon runs")
-                yield Path(made)
-            finally:
-                daemon.terminate()
+        node.start_with(text)
+        node.wait_for_log("Entering MASTER", 20)
+        yield node
 
 
 @pytest.mark.full
-def test_every_command_accepts_the_names_in_any_output(directory: Path) -> None:
+def test_every_command_accepts_the_names_in_any_output(node: Node) -> None:
     def run(command, *words):
-        done = CliRunner().invoke(command, [*words, "--run-dir", str(directory / "run")])
+        done = CliRunner().invoke(command, [*words, "--run-dir", str(node.run_dir)])
         accepted = (
             isinstance(done.exception, SystemExit | None)
             and done.exit_code != 2
@@ -121,11 +112,11 @@ def test_every_command_accepts_the_names_in_any_output(directory: Path) -> None:
     printed = [run(server, "all", servers, "maint"), run(status), run(status, "-j"), run(server, "all", servers, "ready")]
 
     def mails() -> str:
-        return "\n".join(file.read_text(errors="replace") for file in (directory / "state/mail").glob("*.mail"))
+        return "\n".join(file.read_text(errors="replace") for file in (node.state_dir / "mail").glob("*.mail"))
 
     wait_until(lambda: len(re.findall("Realserver .* - UP", mails())) == len(SERVICES), 20, "the emails are queued")
-    printed += [mails(), (directory / "log").read_text(), run(status), run(events), run(events, "-j")]
-    printed.append(exposition(send_request(directory / "run", schema.Status()), keepalived=True).decode())
+    printed += [mails(), node.log(), run(status), run(events), run(events, "-j")]
+    printed.append(exposition(node.snapshot(), keepalived=True).decode())
     names = {name for text in printed for pattern in NAME_PATTERNS for name in re.findall(pattern, text)}
     names = {name for name in names if name.count("(") == name.count(")")}
     assert names >= {"[shop]:0", "TCP 192.0.2.1:443", "FWM 5", "mark 6", "[2001:db8::1]:tcp:80", "[10.0.0.1]:tcp:0", "(VI_1)"}

@@ -19,19 +19,19 @@ from relevo.firewall.iptables import LegacyIptables
 from relevo.host.network.netlink import NETFILTER, dump_or_empty
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddService, ServiceEntry
-from relevo.planes import ebpf, ipvs, registry
+from relevo.planes import ipvs, registry
 from relevo.planes.ebpf.attach import filter_priorities
 from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.planes.ipvs.table import command_of
 from relevo.wire.firewall import nftables
-from tests.support.clients import repeating
-from tests.support.daemon import LIMIT_S, Daemon, count_servers_in_plane
-from tests.support.network import FORWARDING, Network
+from tests.netns.conftest import require_plane
+from tests.support.daemon import LIMIT_S
+from tests.support.site import Node, Site
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces]
 
-VIP, SERVER = "192.0.2.80", "10.0.0.2"
+VIP, SERVER = "192.0.2.1", "10.0.0.2"
 FOREIGN: Final = ServiceKey(Protocol.TCP, Endpoint("192.0.2.99", 80))
 FIRST_PORT: Final = 40_000
 """An ephemeral port, which the data planes reserve in a sysctl."""
@@ -40,81 +40,61 @@ SYSCTLS: Final = ("ipv4/vs/*", "ipv[46]/conf/lo/*", "ipv4/ip_local_*", "ipv4/tcp
 SETTINGS: Final = "disable_local_igmp\nlvs_timeouts tcp 77\nlvs_sysctls {\nsloppy_tcp 1\n}"
 
 
-class Site:
+class PlaneChangeSite(Site):
     """Each start has a new real server for port 80, and a further service that no other start has."""
 
-    def __init__(self, network: Network, directory: Path) -> None:
-        self._network = network
-        self.node = network.add_host("node", FORWARDING | {"ipv4/conf/lo/rp_filter": 1, "ipv4/conf/lo/forwarding": 0})
-        self._client, self._server = network.add_host("client"), network.add_host("server")
-        self.node.add_veth("outside", self._client, "eth0")
-        self.node.add_veth("inside", self._server, "eth0")
-        self.node.ip(f"address add {VIP}/24 dev outside", "address add 10.0.0.1/24 dev inside")
-        self._client.ip("address add 192.0.2.2/24 dev eth0")
-        self._server.ip(f"address add {SERVER}/24 dev eth0", "route add default via 10.0.0.1")
-        self.daemon = Daemon(self.node, directory)
-        self.settings = f"{SETTINGS}\nlvs_sync_daemon inside id 7"
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, nodes=1, vip=VIP, forwarding=True)
+        (self.node,) = self.nodes
+        self.node.host.set_sysctls({"ipv4/conf/lo/rp_filter": 1, "ipv4/conf/lo/forwarding": 0})
+        self.connect(self.node.host, "inside", "10.0.0.1/24", interface="eth1")
+        self._server = self.add_nat_server(SERVER, "10.0.0.1")
+        self.settings = f"{SETTINGS}\nlvs_sync_daemon eth1 id 7"
         self._port = FIRST_PORT
         if not ipvs.unavailable_reason():
-            with self.node.inside(), contextlib.closing(KernelIpvs()) as kernel:
+            with self.node.host.inside(), contextlib.closing(KernelIpvs()) as kernel:
                 kernel.netlink.request(*command_of(AddService(ServiceEntry(key=FOREIGN, scheduler="rr"))))
         self.original = self.kernel_state()
 
     def launch(self, plane: str) -> None:
         self._port += 1
-        self._listen(self._port)
+        self.serve(self._server, self._port, _greet)
         services = (
             f"virtual_server {VIP} {port} {{\nprotocol TCP\nlb_kind {kind}\nreal_server {SERVER} {self._port} {{\n}}\n}}\n"
             for port, kind in ((80, "NAT"), (self._port, "FULLNAT"))
         )
-        self.daemon.file.write_text(f"global_defs {{\ndata_plane {plane}\n{self.settings}\n}}\n{''.join(services)}")
-        self.daemon.start()
+        self.node.file.write_text(f"global_defs {{\ndata_plane {plane}\n{self.settings}\n}}\n{''.join(services)}")
+        self.node.start()
 
     def start(self, plane: str) -> None:
         self.launch(plane)
-        wait_until(lambda: count_servers_in_plane(self.daemon.run_dir) == 2, LIMIT_S, self.daemon.log, interval_s=0.2)
-        assert [self.request(80), self.request(self._port)] == [str(self._port)] * 2, self.daemon.log()
+        self.node.wait_for_servers(2)
+        assert [self.request(80), self.request(self._port)] == [str(self._port)] * 2, self.node.log()
         for port in range(FIRST_PORT, self._port):
-            assert self.request(port) == "refused", self.daemon.log()
+            assert self.request(port) == "refused", self.node.log()
 
     def end(self, way: str) -> None:
         if way == "SIGKILL":
-            self.daemon.kill()
+            self.node.kill()
         elif way == "SIGTERM":
-            self.daemon.stop()
+            self.node.stop()
         else:
-            result = self.daemon.command(*way.split())
-            assert result.returncode == 0, result.stderr
+            self.node.run(*way.split())
 
     def assert_restored(self) -> None:
-        assert self.kernel_state() == self.original, self.daemon.log()
+        assert self.kernel_state() == self.original, self.node.log()
         wait_until(lambda: self.request(80) == "refused", LIMIT_S, "the kernel has released the unpinned links")
 
     def request(self, port: int) -> str:
         """Return the server's greeting. The connection stays open, so that a stop has something to keep."""
-        sock = self._network.enter_context(self._client.socket())
-        sock.settimeout(LIMIT_S)
         try:
-            sock.connect((VIP, port))
-            return sock.recv(10).decode()
+            return self.open_connection(port).recv(10).decode()
         except ConnectionError:
             return "refused"
 
-    def _listen(self, port: int) -> None:
-        with self._server.inside():
-            listener = self._network.enter_context(socket.create_server((SERVER, port)))
-        listener.settimeout(0.2)
-
-        def respond() -> None:
-            with contextlib.suppress(TimeoutError):
-                connection = self._network.enter_context(listener.accept()[0])
-                connection.sendall(str(port).encode())
-
-        self._network.enter_context(repeating(respond))
-
     def kernel_state(self) -> dict[str, object]:
-        state: dict[str, object] = {"pins": registry.pin_directory(self.daemon.run_dir).exists()}
-        with self.node.inside():
+        state: dict[str, object] = {"pins": registry.pin_directory(self.node.run_dir).exists()}
+        with self.node.host.inside():
             for file in (file for pattern in SYSCTLS for file in Path("/proc/sys/net").glob(pattern)):
                 with contextlib.suppress(OSError):  # stable_secret is unreadable until it is set
                     state[str(file)] = file.read_text()
@@ -128,19 +108,24 @@ class Site:
         return state
 
 
+def _greet(sock: socket.socket) -> None:
+    """Send the server's port, and keep the connection open."""
+    sock.sendall(str(sock.getsockname()[1]).encode())
+    sock.recv(1)
+
+
 @pytest.fixture
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
-    if reason := ebpf.unavailable_reason():
-        pytest.skip(reason)
-    if "ipvs" in request.node.name and ipvs.unavailable_reason():
-        pytest.skip("this kernel has no IPVS")
-    with Network() as network:
-        yield Site(network, tmp_path)
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[PlaneChangeSite]:
+    require_plane("ebpf")
+    if "ipvs" in request.node.name:
+        require_plane("ipvs")
+    with PlaneChangeSite(tmp_path) as created:
+        yield created
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("way", ["stop", "SIGTERM", "stop --keep-plane", "SIGKILL"])
-def test_all_six_changes_between_ipvs_ebpf_and_proxy(site: Site, way: str) -> None:
+def test_all_six_changes_between_ipvs_ebpf_and_proxy(site: PlaneChangeSite, way: str) -> None:
     if way == "SIGTERM":  # only without connection sync does ipvs leave a service for the restart
         site.settings = SETTINGS
     for plane in ALL_SIX:
@@ -148,7 +133,7 @@ def test_all_six_changes_between_ipvs_ebpf_and_proxy(site: Site, way: str) -> No
         site.end(way)
         if way == "stop":
             site.assert_restored()
-    site.daemon.command("stop")
+    site.node.command("stop")
     site.assert_restored()
 
 
@@ -160,7 +145,7 @@ def test_all_six_changes_between_ipvs_ebpf_and_proxy(site: Site, way: str) -> No
         *(pytest.param(plane, "SIGKILL", plane, marks=pytest.mark.full) for plane in ("ipvs", "ebpf", "proxy")),
     ],
 )
-def test_next_daemon_restores_the_original_state(site: Site, first: str, way: str, second: str) -> None:
+def test_next_daemon_restores_the_original_state(site: PlaneChangeSite, first: str, way: str, second: str) -> None:
     site.start(first)
     site.end(way)
     assert site.kernel_state() != site.original
@@ -171,13 +156,13 @@ def test_next_daemon_restores_the_original_state(site: Site, first: str, way: st
 
 @pytest.mark.full
 @pytest.mark.parametrize(("first", "second"), [("ebpf", "proxy"), ("ebpf", "ipvs"), ("ipvs", "ebpf")])
-def test_kill_during_a_change_is_repaired_by_the_next_start(site: Site, first: str, second: str) -> None:
+def test_kill_during_a_change_is_repaired_by_the_next_start(site: PlaneChangeSite, first: str, second: str) -> None:
     site.start(first)
     for line, following in (("Starting Relevo", first), (f"data plane: {second}", first), (f"Removed the {first}", second)):
         site.end("SIGKILL")
-        site.daemon.log_file.unlink()
+        site.node.log_file.unlink()
         site.launch(second)
-        wait_until(lambda line=line: line in site.daemon.log(), LIMIT_S, site.daemon.log, interval_s=0.002)
+        wait_until(lambda line=line: line in site.node.log(), LIMIT_S, site.node.log, interval_s=0.002)
         site.end("SIGKILL")
         site.start(following)
     site.end("stop")
@@ -186,9 +171,9 @@ def test_kill_during_a_change_is_repaired_by_the_next_start(site: Site, first: s
 
 @pytest.mark.full
 @pytest.mark.parametrize("plane", ["ebpf", "ipvs"])
-def test_stop_removes_the_data_plane_of_a_hung_balancer(site: Site, plane: str) -> None:
+def test_stop_removes_the_data_plane_of_a_hung_balancer(site: PlaneChangeSite, plane: str) -> None:
     site.start(plane)
-    (balancer,) = (worker.pid for worker in site.daemon.snapshot().workers if worker.role == "balancer")
+    (balancer,) = (worker.pid for worker in site.node.snapshot().workers if worker.role == "balancer")
     os.kill(balancer, signal.SIGSTOP)
     site.end("stop")
     site.assert_restored()
@@ -196,40 +181,39 @@ def test_stop_removes_the_data_plane_of_a_hung_balancer(site: Site, plane: str) 
 
 @pytest.mark.full
 @pytest.mark.parametrize("is_rebuilt", [False, True])
-def test_stop_removes_programs_whose_pins_another_mount_hides(site: Site, is_rebuilt: bool) -> None:
+def test_stop_removes_programs_whose_pins_another_mount_hides(site: PlaneChangeSite, is_rebuilt: bool) -> None:
     site.start("ebpf")
-    site.node.run("mount", "-t", "bpf", "bpf", "/sys/fs/bpf")  # ``Daemon`` has given this process its own mount namespace
+    site.node.host.run("mount", "-t", "bpf", "bpf", "/sys/fs/bpf")  # ``Daemon`` has given this process its own mount namespace
     try:
         if is_rebuilt:
-            links = registry.pin_directory(site.daemon.run_dir) / "links"
-            wait_until(lambda: any(links.glob("*")), LIMIT_S, site.daemon.log)
+            links = registry.pin_directory(site.node.run_dir) / "links"
+            wait_until(lambda: any(links.glob("*")), LIMIT_S, site.node.log)
             assert site.request(80) != "refused"
         site.end("stop")
         site.assert_restored()
     finally:
-        site.node.run("umount", "--lazy", "/sys/fs/bpf")
+        site.node.host.run("umount", "--lazy", "/sys/fs/bpf")
 
 
 @pytest.mark.full
-def test_daemon_with_another_run_directory_leaves_ipvs_alone(site: Site, tmp_path: Path) -> None:
+def test_daemon_with_another_run_directory_leaves_ipvs_alone(site: PlaneChangeSite, tmp_path: Path) -> None:
     site.start("ipvs")
     state = site.kernel_state()
-    other = Daemon(site.node, tmp_path / "other")
+    other = Node(site.node.host, tmp_path / "other", VIP, VIP)
     service = f"virtual_server {VIP} 81 {{\nprotocol TCP\nlb_kind FULLNAT\nreal_server {SERVER} 81 {{\n}}\n}}\n"
     for plane in ("ipvs", "proxy"):
         other.file.write_text(f"global_defs {{\ndata_plane {plane}\n}}\n{service}")
         other.start()
-        wait_until(lambda: count_servers_in_plane(other.run_dir), LIMIT_S, other.log, interval_s=0.2)
+        other.wait_for_servers(1)
         other.kill()
-    assert other.command("stop").returncode == 0
+    other.run("stop")
     assert site.kernel_state() == state
 
 
 @pytest.mark.full
-def test_protection_that_a_reload_adds_on_ipvs_is_a_problem(site: Site) -> None:
+def test_protection_that_a_reload_adds_on_ipvs_is_a_problem(site: PlaneChangeSite) -> None:
     site.start("ipvs")
-    text = site.daemon.file.read_text().replace("data_plane ipvs", "").replace("FULLNAT", "NAT\nsrc_conn_cur 9")
-    site.daemon.file.write_text(text)
-    result = site.daemon.command("reload")
-    assert result.returncode == 0, result.stderr
-    assert "src_conn_cur is not in effect" in site.daemon.command("status").stdout
+    text = site.node.file.read_text().replace("data_plane ipvs", "").replace("FULLNAT", "NAT\nsrc_conn_cur 9")
+    site.node.file.write_text(text)
+    site.node.run("reload")
+    assert "src_conn_cur is not in effect" in site.node.command("status").stdout

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.netns.conftest import daemon_command
 from tests.netns.terminal import Terminal
+from tests.support.site import Node
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow]
@@ -27,23 +26,13 @@ virtual_server 127.0.0.1 9999 {
 SERVER = "    real_server 127.0.{}.{} 9 {{\n        TCP_CHECK {{\n            retry 0\n        }}\n    }}\n"
 
 
-@pytest.fixture
-def daemon(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    file = tmp_path / "conf"
+def test_top_shows_a_thousand_servers_and_keeps_the_last_state_when_the_daemon_dies(node: Node, tmp_path: Path) -> None:
     servers = (SERVER.format(number // 250, number % 250 + 1) for number in range(SERVERS))
-    file.write_text(HEAD + "".join(servers) + "}\n")
-    with (tmp_path / "log").open("wb") as log, subprocess.Popen(daemon_command(tmp_path), stdout=log, stderr=log) as process:
-        yield process
-        process.kill()
-
-
-def test_top_shows_a_thousand_servers_and_keeps_the_last_state_when_the_daemon_dies(
-    daemon: subprocess.Popen[bytes], tmp_path: Path
-) -> None:
-    wait_until((tmp_path / "run" / "control.sock").exists, 20, "the control socket exists")
-    command = [sys.executable, "-m", "relevo", "top", "-d", "0.2", "--run-dir", str(tmp_path / "run")]
-    terminal = Terminal(tmp_path / "tmux", command)
-    try:
+    node.start_with(HEAD + "".join(servers) + "}\n")
+    wait_until((node.run_dir / "control.sock").exists, 20, "the control socket exists")
+    with contextlib.closing(
+        Terminal(tmp_path / "tmux", [*node.program, "top", "-d", "0.2", "--run-dir", str(node.run_dir)])
+    ) as terminal:
         # Until all checks have run, rows are reordered, and a prompt is repeated because the remaining capacity changes.
         wait_until(lambda: terminal.shows(f"{SERVERS} of {SERVERS} servers down"), 60, "every server has been checked")
         wait_until(lambda: terminal.shows("127.0.0.1:9 "), 10, "the servers are shown")
@@ -59,14 +48,12 @@ def test_top_shows_a_thousand_servers_and_keeps_the_last_state_when_the_daemon_d
         wait_until(lambda: terminal.shows("drained by"), 10, "the override is shown")
         terminal.press("u", "y")
         wait_until(lambda: terminal.shows(":9: ready") and not terminal.shows("drained by"), 10, "the override is cleared")
-        daemon.kill()
+        node.process.kill()
         wait_until(
             lambda: terminal.shows("the data below is stale") and terminal.shows("127.0.2.17:9"), 15, "stale data is marked"
         )
         terminal.press("q")
         wait_until(lambda: not (tmp_path / "tmux").exists() or not alive(terminal), 10, "relevo top exits")
-    finally:
-        terminal.close()
 
 
 def alive(terminal: Terminal) -> bool:

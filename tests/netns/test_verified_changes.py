@@ -17,8 +17,8 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.model.problem_kinds import Kind
-from relevo.planes import ipvs
-from tests.netns.change_cluster import SERVER_WITHOUT_VIP, SERVERS, ChangeCluster, server_block
+from tests.netns.change_cluster import SERVER_WITHOUT_VIP, SERVERS, ChangeSite, server_block
+from tests.netns.conftest import require_plane
 from tests.scale import sized
 from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
@@ -115,17 +115,14 @@ CORRECT = {
 
 
 @pytest.fixture(params=sized(["ebpf"], ["ebpf", "ipvs"]))
-def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ChangeCluster]:
-    if request.param == "ebpf":
-        request.getfixturevalue("ebpf")
-    elif reason := ipvs.unavailable_reason():
-        pytest.skip(reason)
-    with ChangeCluster(tmp_path, request.param, 2) as built:
+def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ChangeSite]:
+    require_plane(request.param)
+    with ChangeSite(tmp_path, request.param, 2) as built:
         built.start()
         yield built
 
 
-def edit(cluster: ChangeCluster, replacements: tuple[str, ...]) -> None:
+def edit(cluster: ChangeSite, replacements: tuple[str, ...]) -> None:
     text = cluster.text
     for old, new in zip(replacements[::2], replacements[1::2], strict=True):
         text = text.replace(old, new)
@@ -133,9 +130,9 @@ def edit(cluster: ChangeCluster, replacements: tuple[str, ...]) -> None:
     cluster.write(text)
 
 
-def reload_under_traffic(cluster: ChangeCluster, name: str) -> tuple[schema.Verification, Counter[str], float]:
+def reload_under_traffic(cluster: ChangeSite, name: str) -> tuple[schema.Verification, Counter[str], float]:
     """Return the result, the failed requests and the duration. The start of a command takes seconds in a user-mode kernel."""
-    master = cluster.nodes["lb1"]
+    master = cluster.nodes[0]
 
     def has_traffic() -> bool:
         rates = master.snapshot().balancer.services[0].rates
@@ -151,7 +148,7 @@ def reload_under_traffic(cluster: ChangeCluster, name: str) -> tuple[schema.Veri
     return report, results, duration_s
 
 
-def test_mistakes_are_refused_or_rolled_back_on_all_nodes(cluster: ChangeCluster) -> None:
+def test_mistakes_are_refused_or_rolled_back_on_all_nodes(cluster: ChangeSite) -> None:
     durations = {}
     for name in sized(ONE_FOR_EACH_METHOD, list(MISTAKES)):
         if name == "deny list":
@@ -159,19 +156,19 @@ def test_mistakes_are_refused_or_rolled_back_on_all_nodes(cluster: ChangeCluster
                 continue
             cluster.write("10.74.0.48/28\n", "denied")
         edit(cluster, MISTAKES[name])
-        with cluster.connect() as held, cluster.connect():
+        with cluster.connect_client() as held, cluster.connect_client():
             report, failed, durations[name] = reload_under_traffic(cluster, name)
             assert re.match(RESULTS[name], report.describe()), name
             if name not in VISIBLE_ONLY_TO_CLIENTS:
                 assert (failed, cluster.request(held)) == ({}, None), name
         cluster.start()  # waits until both nodes have their roles and serve clients
-    assert all(Kind.VERIFICATION_FAILED in cluster.problems(node) for node in cluster.nodes)
+    assert all(Kind.VERIFICATION_FAILED in node.problems() for node in cluster.nodes)
     assert max(durations.values()) <= TIME_LIMIT_S, durations
 
 
-def test_correct_changes_are_accepted_and_lose_no_request(cluster: ChangeCluster) -> None:
+def test_correct_changes_are_accepted_and_lose_no_request(cluster: ChangeSite) -> None:
     durations = {}
-    with cluster.connect() as held:
+    with cluster.connect_client() as held:
         # Each change also undoes the one before it. The new server is last, because its removal would end its connections.
         for name in sized(["new server"], list(reversed(CORRECT))):
             edit(cluster, CORRECT[name])
@@ -179,17 +176,17 @@ def test_correct_changes_are_accepted_and_lose_no_request(cluster: ChangeCluster
             assert (report.result, failed) == ("applied", {}), (name, report)
             assert report.progress.index("lb2: verified") < report.progress.index("lb1: applying")
         assert cluster.request(held) is None
-    assert all(send_request(daemon.run_dir, schema.Plan()).changes == [] for daemon in cluster.nodes.values())
+    assert all(send_request(daemon.run_dir, schema.Plan()).changes == [] for daemon in cluster.nodes)
     assert max(durations.values()) <= TIME_LIMIT_S, durations
 
 
 @pytest.mark.full
-def test_slowest_changes_end_within_the_limit(cluster: ChangeCluster) -> None:
+def test_slowest_changes_end_within_the_limit(cluster: ChangeSite) -> None:
     """One change starts a script and has trials on both nodes. The other is detected only by the clients of the master."""
     edit(cluster, CORRECT["tracked script"] + CORRECT["new server"])
     applied, _, applied_s = reload_under_traffic(cluster, "script and new server")
     edit(cluster, MISTAKES["connection limit"])
-    with cluster.connect(), cluster.connect():
+    with cluster.connect_client(), cluster.connect_client():
         undone, _, undone_s = reload_under_traffic(cluster, "connection limit")
     assert (applied.result, undone.result) == ("applied", "rolled back")
     assert max(applied_s, undone_s) <= TIME_LIMIT_S

@@ -100,6 +100,17 @@ class Host:
             kill_group(self._processes.pop())
 
 
+class CurrentHost(Host):
+    """The network namespace that the test is already in, such as that of ``lone_host``. This needs no privileges."""
+
+    def __init__(self) -> None:
+        self.name = "local"
+        self._processes = []
+
+    def inside(self) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext()
+
+
 def kill_group(process: subprocess.Popen[Any]) -> None:
     """Kill a program of ``Host.start`` with its children."""
     if process.returncode is None:  # otherwise another process may have this ID by now

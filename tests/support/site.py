@@ -85,6 +85,10 @@ class Node(Daemon):
             arguments += (f"--{name}={file}",)
         self.start_program([*self.program, "--dont-fork", "--log-console", "--no-syslog", "-f", self.file, *arguments], **options)
 
+    def start_with(self, text: str, **options: Any) -> None:
+        self.file.write_text(text)
+        self.start(**options)
+
     def log(self) -> str:
         return super().log() if self.log_file.exists() else ""
 
@@ -153,6 +157,11 @@ class Node(Daemon):
     def wait_for_sync(self) -> None:
         """Wait until this backup has all connections of its master."""
         self.wait_for(lambda snapshot: snapshot.balancer.sync and snapshot.balancer.sync.in_sync)
+
+
+def echo(sock: socket.socket) -> None:
+    while data := sock.recv(1 << 16):
+        sock.sendall(data)
 
 
 class TcpServer:

@@ -20,11 +20,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from relevo.host.network.addresses import AddressTable
 from relevo.host.network.netlink import ROUTE, NetlinkSocket
 from relevo.wire.netlink import ACKED_REQUEST, attribute, message
-from tests.support.daemon import Daemon, write_key
-from tests.support.network import Network
+from tests.support.daemon import RELEVO
+from tests.support.site import KEEPALIVED, Site
 from tests.support.waiting import wait_until
 
 VIP = "10.71.0.9"
@@ -60,36 +59,35 @@ class Observation:
         return max(len(responders.removeprefix("a")) for responders in self.responders.values())
 
 
-class TwoSwitchPair(Network):
+class TwoSwitchPair(Site):
     """The network, with ``program`` on both nodes. ``heartbeats`` selects the heartbeat path: ``lan``, ``cable`` or none."""
 
     def __init__(self, program: str, heartbeats: str = "lan", extra_config: str = "", file: str = FILE) -> None:
-        super().__init__()
-        self.program = program
-        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="splits-")))
+        directory = tempfile.TemporaryDirectory(prefix="splits-")
+        super().__init__(Path(directory.name), nodes=0, vip=VIP, has_client=False)
+        self.enter_context(directory)
         self.directory.chmod(0o755)
         self._early_takeovers = 0
         self._build_network()
-        key = write_key(self.directory / "key")
-        self.daemons = {name: Daemon(self.hosts[name], self.directory / name) for name in "ab"}
+        command = RELEVO if program == "relevo" else (*KEEPALIVED, "--vrrp")
+        self.daemons = {name: self.add_daemon(self.hosts[name], f"10.71.0.{PORTS[name][1]}", command) for name in "ab"}
+        self.a, self.b = self.nodes
         net = "10.72.0" if heartbeats == "cable" else "10.71.0"
         directors = (
-            f"directors {net}.1 {net}.2\ndirectors_key file:{key}\n{extra_config}" if heartbeats and program == "relevo" else ""
+            f"directors {net}.1 {net}.2\ndirectors_key file:{self.key}\n{extra_config}"
+            if heartbeats and program == "relevo"
+            else ""
         )
-        for name, priority in (("a", 150), ("b", 100)):
-            self.daemons[name].file.write_text(file.format(directors=directors, priority=priority))
-            self.callback(self.kill, name)
-        self.tables, self.sockets, self.switches = {}, {}, {}
-        for name in (*PORTS, "s1", "s2"):
+        for node, priority in ((self.a, 150), (self.b, 100)):
+            node.file.write_text(file.format(directors=directors, priority=priority))
+            self.callback(node.kill)
+        self.sockets, self.switches = {}, {}
+        for name in PORTS:
+            self.sockets[name] = self.enter_context(self.hosts[name].socket(kind=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
+            self.sockets[name].bind(("", 80))
+        for name in ("s1", "s2"):
             with self.inside(name):
-                if name not in PORTS:
-                    self.switches[name] = NetlinkSocket(ROUTE)
-                    continue
-                self.tables[name] = AddressTable()
-                self.sockets[name] = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-                self.sockets[name].bind(("", 80))
-        for opened in (*self.tables.values(), *self.sockets.values(), *self.switches.values()):
-            self.callback(opened.close)
+                self.switches[name] = self.enter_context(contextlib.closing(NetlinkSocket(ROUTE)))
 
     def _build_network(self) -> None:
         """Each switch is a host, so that it has its own firewall rules."""
@@ -144,30 +142,9 @@ class TwoSwitchPair(Network):
         with self.stalled(name), self.unplugged(name):
             yield
 
-    def start(self, name: str) -> None:
-        daemon = self.daemons[name]
-        if self.program == "relevo":
-            daemon.start()
-            return
-        # A killed keepalived leaves its PID files behind, and does not start while they exist.
-        stem = self.directory / f"{name}{time.time()}"
-        daemon.start_program(["keepalived", "-nPl", "-f", daemon.file, "-p", f"{stem}.pid", "-r", f"{stem}.vrrp"])
-
-    def kill(self, name: str) -> None:
-        self.daemons[name].kill()
-
-    def holders(self) -> str:
-        return "".join(name for name in "ab" if any(a.set.address == VIP for a in self.tables[name].addresses({})))
-
     def takeovers(self) -> int:
         """Return b's takeovers since the pair settled. Earlier ones are excluded, because b may start first on a busy host."""
-        return self.daemons["b"].log().count("(V) Entering MASTER STATE") - self._early_takeovers
-
-    def _logs(self) -> str:
-        return "\n".join(daemon.log()[-3000:] for daemon in self.daemons.values())
-
-    def problems(self, name: str) -> str:
-        return self.daemons[name].command("status", "--problems").stdout
+        return self.b.log().count("(V) Entering MASTER STATE") - self._early_takeovers
 
     def watch(self, seconds: float) -> Observation:
         observation, started = Observation(), time.monotonic()
@@ -178,7 +155,7 @@ class TwoSwitchPair(Network):
                     self._poll_socket(name, observation, last_at, now)
             time.sleep(POLL_INTERVAL_S)
             before, now = now, time.monotonic()
-            observation.split_brain_s += (now - before) * (self.holders() == "ab")
+            observation.split_brain_s += (now - before) * (self.holders() == self.nodes)
             observation.gap_s = {name: max(gap_s, before - last_at[name]) for name, gap_s in observation.gap_s.items()}
         return observation
 
@@ -196,20 +173,15 @@ class TwoSwitchPair(Network):
 
     def settle(self, wait_s: float = 6.0) -> None:
         """Wait until only a holds the VIP and, by default, until its second burst of gratuitous ARP is over."""
-        wait_until(
-            lambda: self.holders() == "a" and "Entering" in self.daemons["b"].log(),
-            60,
-            lambda: f"{self.program}: only a holds the VIP, which is held by '{self.holders()}'\n{self._logs()}",
-            interval_s=0.05,
-        )
+        wait_until(lambda: self.holders() == [self.a] and "Entering" in self.b.log(), 60, self.logs, interval_s=0.05)
         for client in ("c1", "c2"):
             self.hosts[client].ip("neighbour flush all")
         self.watch(wait_s + random.random())
         self._early_takeovers += self.takeovers()
 
     def __enter__(self) -> TwoSwitchPair:
-        for name in "ab":
-            self.start(name)
+        for node in self.nodes:
+            node.start()
         return self
 
 

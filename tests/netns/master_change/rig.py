@@ -17,7 +17,6 @@ import contextlib
 import shutil
 import socket
 import struct
-import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
@@ -26,19 +25,16 @@ from pathlib import Path
 from typing import Final
 
 from relevo.api import schema
-from relevo.api.client import send_request
-from relevo.errors import ControlError
 from relevo.model import ServerMode
-from relevo.model.service_table import SyncState
 from tests.netns.master_change.load import Load, Loss, Result, Target
-from tests.support.daemon import LIMIT_S, RELEVO, Daemon, write_key
-from tests.support.network import FORWARDING, NO_ARP_FOR_LOOPBACK, Network
+from tests.support.daemon import LIMIT_S, RELEVO
+from tests.support.network import FORWARDING, NO_ARP_FOR_LOOPBACK
+from tests.support.site import Node, Site
 from tests.support.waiting import wait_until
 
 SIDES: Final = {"a": 1, "b": 2}
 PRIORITIES: Final = {"a": 150, "b": 100}
 FRONT, BACK, OUTSIDE = 72, 71, 73
-KEEPALIVED: Final = ("keepalived",)
 UNSYNCED_S: Final = {"ebpf": 1.7, "ipvs": 4.7}
 """The age up to which a connection may not be synced: its first request is due after 1.5 s, and IPVS buffers for up to 3 s."""
 FILLER_PORTS: Final = (5000, 5001, 5002)
@@ -71,32 +67,25 @@ class Setup:
     """The commands of the two nodes, for a comparison with another release or with ``KEEPALIVED``."""
 
 
-class PartitionablePair:
+class PartitionablePair(Site):
     """The network, the load generator and the daemons. Node ``a`` has the higher priority, and is master after ``start``."""
 
     def __init__(self, setup: Setup) -> None:
         self.setup = setup
-        self.directory = Path(tempfile.mkdtemp(prefix="relevo-master-change-"))
-        self.directory.chmod(0o755)
-        self.vip = self._address(FRONT, 9)
-        self._lans = {"front": FRONT} if setup.forwarding == "DR" or setup.one_arm else {"front": FRONT, "back": BACK}
-        self._key = write_key(self.directory / "key")
-        self._network = Network()
+        directory = Path(tempfile.mkdtemp(prefix="relevo-master-change-"))
+        super().__init__(directory, nodes=0, vip=self._address(FRONT, 9), has_client=False)
+        self.callback(shutil.rmtree, directory, ignore_errors=True)
+        self.callback(self.stop_nodes)
+        directory.chmod(0o755)
+        self._networks = {"front": FRONT} if setup.forwarding == "DR" or setup.one_arm else {"front": FRONT, "back": BACK}
         self._build_network()
-        self._daemons = {
-            side: Daemon(self._network.hosts[side], self.directory / side, program)
+        self.a, self.b = (
+            self.add_daemon(self.hosts[side], self._address(FRONT, SIDES[side]), program)
             for side, program in zip(SIDES, setup.programs, strict=True)
-        }
+        )
         listeners = [(f"server-{side}{number}", _port(side)) for side in SIDES for number in (1, 2)]
-        self.load = Load(self._network, listeners, [Target(f"client-{side}", self.vip, _port(side)) for side in SIDES])
-
-    def close(self) -> None:
-        self.load.close()
-        for daemon in reversed(self._daemons.values()):
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                daemon.stop()
-        self._network.close()
-        shutil.rmtree(self.directory, ignore_errors=True)
+        self.load = Load(self, listeners, [Target(f"client-{side}", self.vip, _port(side)) for side in SIDES])
+        self.callback(self.load.close)
 
     # -- the network -----------------------------------------------------------------------------------------------------
 
@@ -107,61 +96,56 @@ class PartitionablePair:
         return self._address(network, host) + ("/64" if self.setup.ipv6 else "/24")
 
     def _server(self, side: str, number: int) -> tuple[int, int]:
-        return BACK if "back" in self._lans else FRONT, 10 * SIDES[side] + number
+        return BACK if "back" in self._networks else FRONT, 10 * SIDES[side] + number
 
-    def _add_host(self, name: str, side: str, addresses: dict[str, str], sysctls: dict[str, int], *commands: str) -> None:
-        host = self._network.add_host(name, sysctls)
+    def _add_to_side(self, name: str, side: str, addresses: dict[str, str], sysctls: dict[str, int], *commands: str) -> None:
+        host = self.add_host(name, sysctls)
         for lan, address in addresses.items():
-            self._network.connect(host, f"{lan}-{side}", address, interface=lan)
+            self.connect(host, f"{lan}-{side}", address, interface=lan)
         host.ip(*commands)
 
     def _build_network(self) -> None:
         forwarding = FORWARDING | ({"ipv6/conf/all/forwarding": 1} if self.setup.ipv6 else {})
         if self.setup.one_arm:
             forwarding |= {"ipv4/conf/all/send_redirects": 0, "ipv4/conf/default/send_redirects": 0}
-        for lan in self._lans:
+        for lan in self._networks:
             for side in SIDES:
-                self._network.add_lan(f"{lan}-{side}")
-            self._network.switch.ip(f"link add {lan}-trunk-a type veth peer name {lan}-trunk-b")
-            self._network.switch.ip(*(f"link set {lan}-trunk-{side} master {lan}-{side} up" for side in SIDES))
+                self.add_lan(f"{lan}-{side}")
+            self.switch.ip(f"link add {lan}-trunk-a type veth peer name {lan}-trunk-b")
+            self.switch.ip(*(f"link set {lan}-trunk-{side} master {lan}-{side} up" for side in SIDES))
         for side, number in SIDES.items():
-            addresses = {lan: self._prefixed(network, number) for lan, network in self._lans.items()}
-            self._add_host(side, side, addresses, forwarding)
+            addresses = {lan: self._prefixed(network, number) for lan, network in self._networks.items()}
+            self._add_to_side(side, side, addresses, forwarding)
             if self.setup.fwmark:
-                self._network.hosts[side].run("nft", MARK_RULES)
+                self.hosts[side].run("nft", MARK_RULES)
             # The ports are reused within seconds, so that the nodes have outdated entries for new connections.
             client = {"front": self._prefixed(OUTSIDE if self.setup.one_arm else FRONT, 50 + number)}
             route = "route add default dev front" if self.setup.one_arm else f"route add default via {self.vip}"
-            self._add_host(f"client-{side}", side, client, {"ipv4/tcp_tw_reuse": 1}, route)
+            self._add_to_side(f"client-{side}", side, client, {"ipv4/tcp_tw_reuse": 1}, route)
             if self.setup.one_arm:
-                self._network.hosts[side].ip("route add default dev front")
+                self.hosts[side].ip("route add default dev front")
             for server in (1, 2):
                 name, address = f"server-{side}{server}", self._prefixed(*self._server(side, server))
-                if "back" in self._lans:
-                    self._add_host(name, side, {"back": address}, {}, f"route add default via {self._address(BACK, 9)}")
+                if "back" in self._networks:
+                    self._add_to_side(name, side, {"back": address}, {}, f"route add default via {self._address(BACK, 9)}")
                 elif self.setup.one_arm:
-                    self._add_host(name, side, {"front": address}, {}, f"route add default via {self.vip}")
+                    self._add_to_side(name, side, {"front": address}, {}, f"route add default via {self.vip}")
                 else:
-                    self._add_host(name, side, {"front": address}, NO_ARP_FOR_LOOPBACK, f"address add {self.vip} dev lo")
+                    self._add_to_side(name, side, {"front": address}, NO_ARP_FOR_LOOPBACK, f"address add {self.vip} dev lo")
 
     def _connect_sides(self, connected: bool) -> None:
-        self._network.switch.ip(
-            *(f"link set {lan}-trunk-a {f'master {lan}-a' if connected else 'nomaster'}" for lan in self._lans)
-        )
-
-    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
-        return self._network.inside(name)
+        self.switch.ip(*(f"link set {lan}-trunk-a {f'master {lan}-a' if connected else 'nomaster'}" for lan in self._networks))
 
     # -- the daemons -----------------------------------------------------------------------------------------------------
 
     def _configuration(self, side: str) -> str:
         setup = self.setup
         settings = [setup.sync] if setup.plane == "auto" else [f"data_plane {setup.plane}", setup.sync]
-        settings += [f"lvs_sync_key file:{self._key}"] * setup.key
+        settings += [f"lvs_sync_key file:{self.key}"] * setup.key
         settings += ["lvs_timeouts udp 3600"] * bool(setup.filler)
-        nodes = " ".join(self._address(FRONT, number) for number in SIDES.values())
-        settings += [f"directors {nodes}", f"directors_key file:{self._key}"] * setup.directors
-        addresses = [self._prefixed(FRONT, 9), *[f"{self._prefixed(BACK, 9)} dev back"] * ("back" in self._lans)]
+        nodes = " ".join(node.address for node in self.nodes)
+        settings += [f"directors {nodes}", f"directors_key file:{self.key}"] * setup.directors
+        addresses = [self._prefixed(FRONT, 9), *[f"{self._prefixed(BACK, 9)} dev back"] * ("back" in self._networks)]
         instance = ["interface front", "virtual_router_id 51", f"priority {PRIORITIES[side]}", "version 3"]
         instance += [f"advert_int {setup.advert_s}", *["use_vmac"] * setup.vmac]
         instance += [*_block("virtual_ipaddress", addresses), *_block("track_file", ["change"])]
@@ -181,55 +165,22 @@ class PartitionablePair:
             lines += _block(f"virtual_server {self.vip} {port}", [f"lb_kind {setup.forwarding}", "protocol UDP", *server])
         return "\n".join([*lines, ""])
 
-    def start_daemon(self, side: str) -> None:
-        (self.directory / f"{side}.priority").write_text("0\n")
-        self._daemons[side].file.write_text(self._configuration(side))
-        daemon = self._daemons[side]
-        if daemon.program != KEEPALIVED:
-            daemon.start()
-            return
-        pid_files = [f"--{name}={self.directory}/{side}.{name}" for name in ("pid", "vrrp_pid", "checkers_pid")]
-        daemon.start_program([*KEEPALIVED, "-nl", "-f", daemon.file, *pid_files])
-
-    def stop_daemon(self, side: str) -> None:
-        self._daemons[side].stop()
+    def _start_node(self, node: Node) -> None:
+        (self.directory / f"{node.name}.priority").write_text("0\n")
+        node.file.write_text(self._configuration(node.name))
+        node.start()
 
     def start(self) -> None:
-        for side in SIDES:
-            self.start_daemon(side)
-        wait_until(lambda: all(map(self._is_running, SIDES)), LIMIT_S, "both nodes run")
-        self._await_master("a")
-        self._await_sync("b")
-
-    def _is_running(self, side: str) -> bool:
-        if self._daemons[side].program == KEEPALIVED:
-            return "Entering" in self._daemons[side].log()
-        return self.sync_state(side) is not None
-
-    def logs(self) -> str:
-        return "\n".join(f"== {side}\n{self._daemons[side].log()[-4000:]}" for side in SIDES)
-
-    def sync_state(self, side: str) -> SyncState | None:
-        assert self._daemons[side].is_running, self.logs()
-        try:
-            return send_request(self._daemons[side].run_dir, schema.Status(), LIMIT_S).balancer.sync
-        except ControlError:  # it is starting
-            return None
-
-    def has_vip(self, side: str) -> bool:
-        sock = self._network.hosts[side].socket(socket.AF_INET6 if self.setup.ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
-        with sock, contextlib.suppress(OSError):
-            sock.bind((self.vip, 0))
-            return True
-        return False
-
-    def _await_master(self, side: str) -> None:
-        limit_s = TRANSFER_LIMIT_S if self.setup.filler else LIMIT_S
-        wait_until(lambda: self.has_vip(side) and not self.has_vip(_other(side)), limit_s, f"only {side} has the VIP")
-
-    def _await_sync(self, side: str) -> None:
+        for node in self.nodes:
+            self._start_node(node)
+        self.a.wait_for_state("MASTER")
+        self.b.wait_for_state("BACKUP")
+        self._await_master(self.a)
         if self.setup.key:
-            wait_until(lambda: bool((state := self.sync_state(side)) and state.in_sync), LIMIT_S, f"{side} is in sync")
+            self.b.wait_for_sync()
+
+    def _await_master(self, node: Node) -> None:
+        self.wait_for_holder(node, TRANSFER_LIMIT_S if self.setup.filler else LIMIT_S)
 
     # -- changes of the master -------------------------------------------------------------------------------------------
 
@@ -248,77 +199,73 @@ class PartitionablePair:
                 source, service = divmod(number, len(FILLER_PORTS))
                 sock.sendto(struct.pack("!4H", 2000 + source, FILLER_PORTS[service], 8, 0), (self.vip, 0))
 
-    def entries(self, side: str) -> int:
-        services = self._daemons[side].snapshot().balancer.services
-        return sum(server.active + server.inactive for service in services for server in service.servers)
+    def entries(self) -> int:
+        return sum(server.active + server.inactive for server in self.a.snapshot().balancer.servers)
 
-    def request(self, side: str, request: schema.Request) -> object:
-        return send_request(self._daemons[side].run_dir, request, TRANSFER_LIMIT_S)
+    def set_filler_server(self, mode: ServerMode) -> None:
+        request = schema.Server(f"{self.vip}:{FILLER_PORTS[0]}", self._address(*self._server("a", 1)), mode)
+        self.a.request(request, TRANSFER_LIMIT_S)
 
-    def set_filler_server(self, side: str, mode: ServerMode) -> None:
-        self.request(side, schema.Server(f"{self.vip}:{FILLER_PORTS[0]}", self._address(*self._server("a", 1)), mode))
-
-    def flows_of_first_filler(self, side: str) -> int:
+    def flows_of_first_filler(self) -> int:
         """Count the entries in the kernel's listing, which also has those of a removed server."""
-        with self.inside(side):
+        with self.a.host.inside():
             return Path("/proc/thread-self/net/ip_vs_conn").read_text().count(f" {FILLER_PORTS[0]:04X} UDP ")
 
-    def removal_s(self, side: str) -> float:
+    def removal_s(self) -> float:
         """Return the time until a server of the filler has left the kernel's table, and put it back."""
         server = self._address(*self._server("a", 1))
         entry = f"{socket.inet_aton(server).hex().upper()}:{FILLER_PORTS[0]:04X}"
 
         def is_listed() -> bool:
-            with self.inside(side):
+            with self.a.host.inside():
                 return entry in Path("/proc/thread-self/net/ip_vs").read_text()
 
         wait_until(is_listed, LIMIT_S, "the server is in the table")
         started = time.monotonic()
-        self.set_filler_server(side, ServerMode.MAINT)
+        self.set_filler_server(ServerMode.MAINT)
         wait_until(lambda: not is_listed(), LIMIT_S, "the server is removed")
         elapsed_s = time.monotonic() - started
-        self.set_filler_server(side, ServerMode.READY)
+        self.set_filler_server(ServerMode.READY)
         return elapsed_s
 
     def fail_over(self) -> None:
         """Run a planned failover on the current master."""
-        master = "a" if self.has_vip("a") else "b"
-        self.request(master, schema.Failover("V"))
-        self._await_master(_other(master))
-        if master == "b":  # node b may preempt again
-            send_request(self._daemons["b"].run_dir, schema.Failover("V", back=True), LIMIT_S)
+        master = self.a if self.a.has_vip() else self.b
+        master.request(schema.Failover("V"), TRANSFER_LIMIT_S)
+        self._await_master(self.peer_of(master))
+        if master is self.b:  # node b may preempt again
+            master.request(schema.Failover("V", back=True))
 
     def stop_master(self) -> None:
-        self.stop_daemon("a")
-        self._await_master("b")
+        self.a.stop()
+        self._await_master(self.b)
 
     def preempt_by_start(self) -> None:
         """Start node ``a`` after ``stop_master``. It has no ``preempt_when_synced``."""
-        self.start_daemon("a")
-        self._await_master("a")
+        self._start_node(self.a)
+        self._await_master(self.a)
 
     def preempt_by_boot(self) -> None:
         """Restart node ``a``, which is backup, with an empty IPVS table."""
-        host = self._network.hosts["a"]
-        host.set_sysctls({"ipv4/vs/expire_nodest_conn": 1})
-        self.stop_daemon("a")
-        host.set_sysctls({"ipv4/vs/expire_nodest_conn": 0})
+        self.a.host.set_sysctls({"ipv4/vs/expire_nodest_conn": 1})
+        self.a.stop()
+        self.a.host.set_sysctls({"ipv4/vs/expire_nodest_conn": 0})
         self.preempt_by_start()
 
     def preempt_by_priority(self) -> None:
         """Change the priority of node ``a``, so that the current backup preempts."""
-        backup = "b" if self.has_vip("a") else "a"
-        (self.directory / "a.priority").write_text("-100\n" if backup == "b" else "0\n")
+        backup = self.b if self.a.has_vip() else self.a
+        (self.directory / "a.priority").write_text("-100\n" if backup is self.b else "0\n")
         self._await_master(backup)
 
     def partition(self, seconds: float) -> float:
         """Separate the sides until both nodes have been master for ``seconds``. Return the time of the separation."""
         self._connect_sides(False)
         cut_at = time.monotonic()
-        wait_until(lambda: self.has_vip("b"), LIMIT_S, "b takes over")
+        wait_until(self.b.has_vip, LIMIT_S, "b takes over")
         time.sleep(seconds)
         self._connect_sides(True)
-        self._await_master("a")
+        self._await_master(self.a)
         return cut_at
 
 
@@ -347,7 +294,3 @@ def _block(head: str, lines: list[str]) -> list[str]:
 
 def _port(side: str) -> int:
     return 80 + SIDES[side]
-
-
-def _other(side: str) -> str:
-    return "b" if side == "a" else "a"
