@@ -70,9 +70,13 @@ def edited_example(directory: Path, edit: Callable[[str], str]) -> tuple[str, ..
     return tuple(str(directory / Path(file).name) for file in FILES)
 
 
+def example_with(directory: Path, global_defs: str, top_level: str = "") -> tuple[str, ...]:
+    """Write copies of the example's files with further lines."""
+    return edited_example(directory, lambda text: text.replace("global_defs {", f"global_defs {{\n{global_defs}", 1) + top_level)
+
+
 def proxy_configs(directory: Path) -> tuple[str, ...]:
-    """Write copies of the example's files that use the proxy data plane."""
-    return edited_example(directory, lambda text: text.replace("global_defs {", "global_defs {\n    data_plane proxy", 1))
+    return example_with(directory, "data_plane proxy")
 
 
 def run_all(cluster: Cluster, *, backups: bool = True) -> Cluster:

@@ -8,11 +8,14 @@ from pathlib import Path
 
 from relevo.api import schema
 from relevo.api.client import send_request
+from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
 from relevo.model.service_table import SyncState
-from tests.netns.conftest import edited_example
+from tests.conftest import program
+from tests.netns.conftest import example_with
+from tests.support.waiting import wait_until
 
 WEB = Endpoint("192.168.6.240", 80)
 WEB_URL = "http://127.0.0.1:9165"
@@ -22,6 +25,17 @@ VIP = "192.168.6.240"
 def web(cluster: Cluster) -> Endpoint:
     changes = cluster.backend.changes(cluster.topology, cluster.topology.directors[0])
     return Endpoint(changes.address("192.168.6.240"), changes.port(80))
+
+
+def client_of(cluster: Cluster) -> Client:
+    return Client(cluster.backend, cluster.topology.client)
+
+
+def served_client(cluster: Cluster, limit_s: float = 10.0) -> Client:
+    """Return the client once the web service responds, which it may not do immediately after a takeover."""
+    client = client_of(cluster)
+    wait_until(lambda: client.identify_server(web(cluster)), limit_s, "the service responds")
+    return client
 
 
 def sync(cluster: Cluster, director: Host) -> SyncState:
@@ -35,7 +49,7 @@ def with_web(directory: Path) -> tuple[str, ...]:
     token = directory / "token"
     token.write_text("change it\n")
     token.chmod(0o600)
-    return edited_example(directory, lambda text: text + f"web {{\n    listen 127.0.0.1\n    write_token {token}\n}}\n")
+    return example_with(directory, "", f"web {{\n    listen 127.0.0.1\n    write_token {token}\n}}\n")
 
 
 def use_external_client_address(cluster: Cluster) -> None:
@@ -49,3 +63,10 @@ def use_external_client_address(cluster: Cluster) -> None:
 def get(cluster: Cluster, host: Host, url: str) -> bytes:
     with cluster.backend.inside(host), urllib.request.urlopen(url, timeout=10) as answer:
         return bytes(answer.read())
+
+
+def start_prometheus(cluster: Cluster, host: Host, directory: Path, configuration: str) -> None:
+    """Start Prometheus on port 9090 of a host's loopback address."""
+    (directory / "prometheus.yml").write_text(configuration)
+    argv = [program("prometheus"), f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/tsdb"]
+    cluster.run_in(host, "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], directory / "log")

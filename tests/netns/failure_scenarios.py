@@ -18,6 +18,7 @@ import pytest
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.snapshot import Snapshot
 from relevo.observe.health import health_of
 from relevo.planes import registry
 from relevo.planes.ebpf.loader.pins import remove_pins
@@ -39,6 +40,9 @@ class ScenarioRig(NamedTuple):
     @property
     def directors(self) -> list[Host]:
         return self.cluster.topology.directors
+
+    def snapshot(self, on: int = 0) -> Snapshot:
+        return self.cluster.snapshot(self.directors[on])
 
     def relevo(self, *words: str, on: int = 0) -> subprocess.CompletedProcess[str]:
         return run_relevo(self.cluster, self.directors[on], *words)
@@ -247,7 +251,7 @@ def interface_missing(testbed: ScenarioRig) -> Iterator[None]:
     """Track an interface that does not exist. The FAULT state is critical until the first director learns of the takeover."""
 
     def levels() -> list[Level]:
-        problems = health_of(testbed.cluster.snapshot(testbed.directors[0])).problems
+        problems = health_of(testbed.snapshot()).problems
         return [problem.level for problem in problems if problem.kind is Kind.INSTANCE_FAULT]
 
     with testbed.with_config_lines(global_defs="dynamic_interfaces", instance="track_interface {\neth9\n}"):

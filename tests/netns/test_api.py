@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -57,6 +59,13 @@ def listeners(cluster: Cluster, host: Host) -> set[str]:
     return {line.split()[4] for line in shown.splitlines() if "relevo" in line}
 
 
+def connect(cluster: Cluster, host: Host) -> HTTPConnection:
+    connection = HTTPConnection(WEB_URL[7:], timeout=20)
+    with cluster.backend.inside(host):
+        connection.connect()
+    return connection
+
+
 @pytest.mark.usefixtures("master_only")
 def test_only_the_control_socket_and_configured_connection_sync_listen(start_example: StartExample) -> None:
     cluster = start_example()
@@ -89,9 +98,7 @@ def test_http_status_codes_distinguish_unchanged_unknown_invalid_and_conflict(
         sent = {"Authorization": "Bearer change it", "Host": WEB_URL[7:]} | {
             name.replace("_", "-"): each for name, each in headers.items()
         }
-        with cluster.backend.inside(host):
-            connection = HTTPConnection(WEB_URL[7:], timeout=20)
-            connection.connect()
+        connection = connect(cluster, host)
         connection.request("GET" if body is None else "POST", BASE + path, body and msgspec.json.encode(body), sent)
         found = connection.getresponse()
         content = found.read()
@@ -149,7 +156,10 @@ def test_non_loopback_listener_uses_tls_and_requires_a_token(start_example: Star
         with urllib.request.urlopen(request, context=trust, timeout=10) as answer:
             assert answer.status == 200
     assert path.stat().st_mode & 0o777 == 0o600
-    with UnixConnection(path) as connection:
+    with contextlib.closing(HTTPConnection("here")) as connection:
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(10)
+        connection.sock.connect(str(path))
         connection.request("GET", "/api/v1/status", headers={"Host": "anything"})
         assert connection.getresponse().status == 200
 
@@ -165,40 +175,14 @@ def test_reload_keeps_http_connections_unless_the_tokens_change(start_example: S
         answer.read()
         return answer.status
 
-    with cluster.backend.inside(master):
-        connection = HTTPConnection(WEB_URL[7:], timeout=20)
-        connection.connect()
+    connection = connect(cluster, master)
     first = cluster.worker_pid(master, "web")
     assert [reload(connection, "change it") for _ in range(5)] == [200] * 5
     assert cluster.worker_pid(master, "web") == first
     (tmp_path / "token").write_text("changed\n")
     assert reload(connection, "change it") == 200
     wait_until(lambda: cluster.worker_pid(master, "web") != first, 10, "the web process is restarted with the new token")
-    with cluster.backend.inside(master):
-        renewed = HTTPConnection(WEB_URL[7:], timeout=20)
-        renewed.connect()
+    renewed = connect(cluster, master)
     assert reload(renewed, "change it") == 403
     renewed.close()
-    with cluster.backend.inside(master):
-        renewed.connect()
-    assert reload(renewed, "changed") == 200
-
-
-class UnixConnection(HTTPConnection):
-    """An HTTP client for a Unix socket."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__("here", timeout=10)
-        self._path = path
-
-    def connect(self) -> None:
-        import socket
-
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.connect(str(self._path))
-
-    def __enter__(self) -> UnixConnection:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    assert reload(connect(cluster, master), "changed") == 200

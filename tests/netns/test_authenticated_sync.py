@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.client import Client, still_alive
+from relevo.lab.client import still_alive
 from relevo.lab.cluster import Cluster
 from relevo.wire.cluster import ipvs_sync
 from relevo.wire.cluster.sync_messages import Message, ResyncRequest, authenticate
 from tests.netns.conftest import FILES, StartExample, run_relevo, state_of, wait_for_log, wait_for_state
-from tests.netns.example_cluster import WEB, sync
+from tests.netns.example_cluster import WEB, served_client, sync
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -46,10 +46,7 @@ def cluster(ebpf: None, start_example: StartExample, tmp_path: Path) -> Cluster:
 
 
 def open_connections(cluster: Cluster) -> list[socket.socket]:
-    """Open client connections once the service responds, which it may not do immediately after a takeover."""
-    client = Client(cluster.backend, cluster.topology.client)
-    wait_until(lambda: bool(client.identify_server(WEB)), 10, "the service responds")
-    held = client.open_connections(WEB, HELD)
+    held = served_client(cluster).open_connections(WEB, HELD)
     assert len(held) == HELD
     return held
 

@@ -11,10 +11,9 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.cli import connections as cli
 from relevo.daemon.connection_log.records import decode
-from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from tests.netns.conftest import on_backends
-from tests.netns.example_cluster import web
+from tests.netns.example_cluster import client_of, web
 from tests.support.waiting import wait_for_value
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
@@ -27,10 +26,14 @@ def connections(cluster: Cluster, *arguments: str, status: int = 0) -> str:
     return done.stdout if not status else done.stderr
 
 
+def count(cluster: Cluster, *filters: str) -> int:
+    return int(connections(cluster, "--count", *filters))
+
+
 @on_backends("namespaces")
 def test_connections_are_listed_filtered_and_dropped(cluster: Cluster) -> None:
     service = web(cluster)
-    (held,) = Client(cluster.backend, cluster.topology.client).open_connections(service, 1)
+    (held,) = client_of(cluster).open_connections(service, 1)
     with held:
         port = held.getsockname()[1]
         rows = connections(cluster, "--no-templates").splitlines()
@@ -40,28 +43,18 @@ def test_connections_are_listed_filtered_and_dropped(cluster: Cluster) -> None:
         assert (protocol, state, virtual) == ("TCP", "ESTABLISHED", str(service))
         client = held.getsockname()[0]
         address = server.rpartition(":")[0]
-        for matching in (
-            "--tcp",
-            f"--client={client}:{port}",
-            f"--virtual={service}",
-            f"--server={address}",
-            "--state=established",
-        ):
-            assert (
-                int(
-                    connections(
-                        cluster, "--count", "--no-templates", matching, f"--client=:{port}" if matching[2] != "c" else matching
-                    )
-                )
-                == 1
-            )
-        for other in ("--udp", "--client=203.0.113.0/24", f"--virtual=:{service.port + 1}", "--state=close", "--templates"):
-            assert int(connections(cluster, "--count", f"--client=:{port}" if other[2] != "c" else other, other)) == 0
-        (found,) = json.loads(connections(cluster, "-j", f"--client=:{port}"))["connections"]
+        own_port, own_address = f"--client=:{port}", f"--client={client}:{port}"
+        assert count(cluster, "--no-templates", own_address) == 1
+        for matching in ("--tcp", f"--virtual={service}", f"--server={address}", "--state=established"):
+            assert count(cluster, "--no-templates", own_port, matching) == 1
+        assert count(cluster, "--client=203.0.113.0/24") == 0
+        for other in ("--udp", f"--virtual=:{service.port + 1}", "--state=close", "--templates"):
+            assert count(cluster, own_port, other) == 0
+        (found,) = json.loads(connections(cluster, "-j", own_port))["connections"]
         assert found["client"] == {"address": client, "port": port}
-        assert int(connections(cluster, "--count", "--templates")) >= 1
-        assert connections(cluster, "--drop", f"--client={client}:{port}") == "1 dropped\n"
-        assert int(connections(cluster, "--count", f"--client=:{port}")) == 0
+        assert count(cluster, "--templates") >= 1
+        assert connections(cluster, "--drop", own_address) == "1 dropped\n"
+        assert count(cluster, own_port) == 0
         held.settimeout(5)
         with pytest.raises(ConnectionResetError):
             held.sendall(b"GET / HTTP/1.0\r\n\r\n")
@@ -76,7 +69,7 @@ def test_connections_are_listed_filtered_and_dropped(cluster: Cluster) -> None:
 def test_sandboxed_balancer_starts_to_record_ended_connections_on_request(cluster: Cluster) -> None:
     directory = cluster.run_dir(cluster.topology.directors[0])
     watch = schema.Watch(send_request(directory, schema.Watch()).position)
-    (held,) = Client(cluster.backend, cluster.topology.client).open_connections(web(cluster), 1)
+    (held,) = client_of(cluster).open_connections(web(cluster), 1)
     with held:
         port = held.getsockname()[1]
     (record,) = wait_for_value(

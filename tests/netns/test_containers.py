@@ -158,9 +158,7 @@ def test_daemon_started_without_instances_waits_for_a_reload(directory: Path, co
     half = GLOBALS + INSTANCE.partition("virtual_ipaddress")[0]
     (directory / "file.conf").write_text(half)
     os.kill(containers[0].init_pid, signal.SIGHUP)
-    wait_until(
-        lambda: "the file may still be being written" in containers[0].log.read_text(), 20.0, "the truncated file is rejected"
-    )
+    wait_until(lambda: "being written" in containers[0].log.read_text(), 20.0, "the truncated file is rejected")
     (directory / "file.conf").write_text(GLOBALS + INSTANCE % "")
     os.kill(containers[0].init_pid, signal.SIGHUP)
     wait_until(containers[0].has_address, 20.0, "the VIP is configured")

@@ -18,18 +18,15 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from relevo.lab.backends import NamespaceBackend
-from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.model import Endpoint
 from tests.netns.browser import chromium, emulate_colour_scheme, emulate_screen, fresh_tab, text
 from tests.netns.conftest import build, run_all
-from tests.netns.example_cluster import WEB_URL, with_web
+from tests.netns.example_cluster import WEB, WEB_URL, client_of, with_web
 from tests.scale import sized
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
-WEB = Endpoint("192.168.6.240", 80)
 PAGES = (
     "/",
     "/cluster",
@@ -131,7 +128,7 @@ def test_live_updates_preserve_selection_focus_and_checkboxes(web_cluster: Clust
     mark.click()
     session.find_element("id", "search").send_keys("half a wo")
     session.execute_script(SELECT, "192.168.6.4:80")
-    client = Client(web_cluster.backend, web_cluster.topology.client)
+    client = client_of(web_cluster)
     ends, seen = time.monotonic() + sized(8, 60), set()
     while time.monotonic() < ends:
         client.identify_server(WEB)
@@ -142,7 +139,7 @@ def test_live_updates_preserve_selection_focus_and_checkboxes(web_cluster: Clust
     assert session.execute_script("return document.activeElement.value") == "half a wo"
     assert mark.is_selected()
     press(session, "Drain", within="//form[@id='selected']")
-    question = "Drain 192.168.6.5:80, so that it receives no new connections?"
+    question = "Drain 192.168.6.5:80, "
     wait_until(lambda: question in text(session), 20, "the confirmation page has loaded")
     session.back()
     assert checkbox_of(session, "192.168.6.5:80"), "going back shows no resubmission prompt"

@@ -20,6 +20,7 @@ import pytest
 from tests.conftest import free_ports, program
 from tests.netns.conftest import START_LIMIT_S
 from tests.support.knot import KNOT
+from tests.support.network import Host
 from tests.support.site import Node, TcpServer
 from tests.support.waiting import wait_until
 
@@ -106,8 +107,8 @@ web-3 1 A 10.0.1.3
 
 
 class Knot:
-    def __init__(self, directory: Path) -> None:
-        self.directory, self.serial = directory, 1
+    def __init__(self, host: Host, directory: Path) -> None:
+        self.host, self.directory, self.serial = host, directory, 1
         (self.port,) = free_ports(1, socket.SOCK_DGRAM)
         (directory / "knot.conf").write_text(KNOT.format(port=self.port, directory=directory))
         self.write("")
@@ -118,12 +119,11 @@ class Knot:
         self.serial += 1
 
     def start(self) -> None:
-        self.process = subprocess.Popen([program("knotd"), "-c", str(self.directory / "knot.conf")], stdout=subprocess.DEVNULL)
+        self.process = self.host.start([program("knotd"), "-c", str(self.directory / "knot.conf")], stdout=subprocess.DEVNULL)
 
     def reload(self, more: str) -> None:
         self.write(more)
-        argv = [program("knotc"), "-c", str(self.directory / "knot.conf"), "-b", "zone-reload", "example."]
-        subprocess.run(argv, check=True, capture_output=True, timeout=10)
+        self.host.run(program("knotc"), "-c", str(self.directory / "knot.conf"), "-b", "zone-reload", "example.", limit_s=10)
 
     def stop(self) -> None:
         self.process.terminate()
@@ -131,10 +131,8 @@ class Knot:
 
 
 @pytest.fixture
-def knot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Knot]:
-    made = Knot(tmp_path_factory.mktemp("knot"))
-    yield made
-    made.stop()
+def knot(node: Node, tmp_path_factory: pytest.TempPathFactory) -> Knot:
+    return Knot(node.host, tmp_path_factory.mktemp("knot"))
 
 
 def test_dns_source_refreshes_after_the_ttl_and_survives_an_outage(node: Node, knot: Knot) -> None:
@@ -158,7 +156,8 @@ def test_srv_records_set_weights_and_priorities(node: Node, knot: Knot) -> None:
 
 
 class Etcd:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, host: Host, directory: Path) -> None:
+        self._host = host
         self.url, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
         self._argv = [program("etcd"), "--data-dir", str(directory / "data"), "--listen-client-urls", self.url]
         self._argv += ["--advertise-client-urls", self.url, "--listen-peer-urls", peer]
@@ -166,7 +165,7 @@ class Etcd:
         self.start()
 
     def start(self) -> None:
-        self.process = subprocess.Popen(self._argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.process = self._host.start(self._argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         wait_until(self._answers, 20, "etcd answers")
 
     def _answers(self) -> bool:
@@ -187,14 +186,8 @@ class Etcd:
         self.process.wait(10)
 
 
-@pytest.fixture
-def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Etcd]:
-    made = Etcd(tmp_path_factory.mktemp("etcd"))
-    yield made
-    made.stop()
-
-
-def test_etcd_source_follows_keys_and_survives_a_restart(node: Node, etcd: Etcd) -> None:
+def test_etcd_source_follows_keys_and_survives_a_restart(node: Node, tmp_path: Path) -> None:
+    etcd = Etcd(node.host, tmp_path)
     etcd.call("kv/put", key="/web/a", value="10.0.0.1:80 3")
     etcd.call("kv/put", key="/web/b", value='{"address": "10.0.0.2"}')
     etcd.call("kv/put", key="/wec", value="10.0.0.9")

@@ -7,10 +7,9 @@ import time
 
 import pytest
 
-from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.model import Endpoint
 from tests.netns.conftest import START_LIMIT_S, on_backends, run_relevo, state_of, wait_for_state
+from tests.netns.example_cluster import served_client
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -19,16 +18,13 @@ pytestmark = pytest.mark.slow
 @on_backends("namespaces", "loopback")
 def test_backup_serves_clients_after_the_master_crashes(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
-    changes = cluster.backend.changes(cluster.topology, master)
-    service = Endpoint(changes.address("192.168.6.240"), changes.port(80))
-    client = Client(cluster.backend, cluster.topology.client)
-    wait_until(lambda: client.identify_server(service), 15.0, "the master serves clients")
+    served_client(cluster, 15)
     cluster.crash_director(master)
     wait_for_state(cluster, backup, "MASTER")
-    wait_until(lambda: client.identify_server(service), 15.0, "the backup serves clients")
+    served_client(cluster, 15)
     cluster.revive_director(master)
     wait_for_state(cluster, master, "MASTER", START_LIMIT_S)
-    wait_until(lambda: client.identify_server(service), 15.0, "the first master serves clients again")
+    served_client(cluster, 15)
 
 
 @on_backends("namespaces")

@@ -12,15 +12,14 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import StartExample, edited_example, run_relevo, wait_for_state
+from tests.netns.conftest import StartExample, example_with, run_relevo, wait_for_state
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow]
 
 
 def pair(start_example: StartExample, directory: Path, *, hellos: bool) -> Cluster:
-    head = "global_defs {\n    directors 192.168.6.250 192.168.6.251" if hellos else "global_defs {"
-    cluster = start_example(edited_example(directory, lambda text: text.replace("global_defs {", head, 1)), speed_up=5.0)
+    cluster = start_example(example_with(directory, "directors 192.168.6.250 192.168.6.251" if hellos else ""), speed_up=5.0)
     master, backup = cluster.topology.directors
 
     def has_detected_master() -> bool:

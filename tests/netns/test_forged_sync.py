@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from relevo.lab.backends import NamespaceBackend
-from relevo.lab.client import Client, still_alive
+from relevo.lab.client import still_alive
 from relevo.lab.cluster import Cluster
 from relevo.wire.cluster import ipvs_sync
-from tests.netns.conftest import build, edited_example, run_all, state_of, wait_for_state
-from tests.netns.example_cluster import WEB, sync
+from tests.netns.conftest import build, example_with, run_all, state_of, wait_for_state
+from tests.netns.example_cluster import WEB, served_client, sync
 from tests.support.forged_sync import SYNC_ID, forged_entry
 from tests.support.waiting import wait_until
 
@@ -27,11 +27,6 @@ CLIENTS = int(os.environ.get("RELEVO_CLIENTS", "200"))
 HELD = 50
 BURST = max(2000, TABLE // 32)
 """The number of forged entries to send between checks of whether the backup's table is full."""
-
-
-def without_key(directory: Path) -> tuple[str, ...]:
-    head = f"global_defs {{\n    data_plane ebpf\n    connection_table_size {TABLE}"
-    return edited_example(directory, lambda text: text.replace("global_defs {", head, 1))
 
 
 def forge(cluster: Cluster, count: int, done: int) -> None:
@@ -46,11 +41,11 @@ def forge(cluster: Cluster, count: int, done: int) -> None:
 
 @pytest.mark.alone
 def test_takeover_with_a_full_table_serves_new_clients_and_keeps_connections(ebpf: None, tmp_path: Path) -> None:
-    with build(NamespaceBackend(), without_key(tmp_path), speed_up=1.0) as cluster:
+    files = example_with(tmp_path, f"data_plane ebpf\nconnection_table_size {TABLE}")
+    with build(NamespaceBackend(), files, speed_up=1.0) as cluster:
         run_all(cluster)
         first, second = cluster.topology.directors
-        client = Client(cluster.backend, cluster.topology.client)
-        wait_until(lambda: bool(client.identify_server(WEB)), 10, "the service responds")
+        client = served_client(cluster)
         held = client.open_connections(WEB, HELD)
         assert len(held) == HELD
         wait_until(lambda: (sync(cluster, second).received or 0) >= HELD, 20, "the peer has the connections")

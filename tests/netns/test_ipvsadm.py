@@ -14,16 +14,14 @@ import pytest
 
 from relevo.compat.ipvsadm.program import main
 from relevo.lab.backends import NamespaceBackend
-from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.model import Endpoint
 from relevo.planes import ebpf, ipvs
 from tests.netns.conftest import FILES, build, proxy_configs, run_all
+from tests.netns.example_cluster import WEB, client_of
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
-WEB = Endpoint("192.168.6.240", 80)
 FULL_LISTING = """\
 Prot LocalAddress:Port Scheduler Flags
   -> RemoteAddress:Port           Forward Weight ActiveConn InActConn
@@ -111,7 +109,7 @@ def test_a_saved_table_is_restored(cluster: Cluster) -> None:
 
 
 def test_connections_are_counted_listed_and_zeroed(cluster: Cluster) -> None:
-    held = Client(cluster.backend, cluster.topology.client).open_connections(WEB, 3)
+    held = client_of(cluster).open_connections(WEB, 3)
     assert len(held) == 3
     out = outcome(cluster, "-L", "-n", "--stats", "-t", "192.168.6.240:80")[1]
     assert out.splitlines()[2].split()[:3] == ["TCP", "192.168.6.240:80", "3"]

@@ -22,6 +22,7 @@ import pytest
 from tests import processes
 from tests.conftest import program
 from tests.netns.conftest import FILES, StartExample, addresses_of, on_backends
+from tests.netns.shared_clusters import EXAMPLES
 from tests.scale import cell
 from tests.support.waiting import wait_until
 
@@ -89,6 +90,20 @@ def lab(*arguments: str, **options: object) -> subprocess.Popen[str]:
     argv = [sys.executable, "-m", "relevo", "lab", *arguments]
     options["preexec_fn"] = lambda: signal.signal(signal.SIGINT, signal.default_int_handler)
     return subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **options)  # type: ignore[call-overload]
+
+
+def drill(*arguments: str, status: int = 0) -> tuple[dict[str, str], str]:
+    """Return the measurement of each step, and the standard error. With ``status`` 0, every step must pass."""
+    process = lab("drill", "-j", *arguments)
+    out, errors = process.communicate(timeout=240)
+    assert process.returncode == status, out + errors
+    steps = json.loads(out)
+    assert all(step["passed"] for step in steps) is (status == 0), out
+    return {step["step"]: step["measured"] for step in steps}, errors
+
+
+def example(name: str) -> list[str]:
+    return sorted(map(str, (EXAMPLES.parent / name).glob("*.conf")))
 
 
 def children_of(pid: int) -> set[int]:
@@ -176,14 +191,9 @@ def test_exec_reaches_the_vip_from_the_client(stage_name: str) -> None:
 
 @pytest.mark.full
 def test_drill_passes_when_directors_are_also_real_servers() -> None:
-    files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "three-nodes").glob("*.conf")))
-    process = lab("drill", "-j", *files)
-    out, errors = process.communicate(timeout=240)
-    outcomes = {each["step"]: (each["passed"], each["measured"]) for each in json.loads(out)}
-    assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == []
-    assert process.returncode == 0, errors
-    assert "3 nodes" in outcomes["start the servers and the nodes"][1]
-    assert "director-1 100, director-2 100, director-3 100" in outcomes["web: balance 300 requests by weight"][1]
+    measured, _ = drill(*example("three-nodes"))
+    assert "3 nodes" in measured["start the servers and the nodes"]
+    assert "director-1 100, director-2 100, director-3 100" in measured["web: balance 300 requests by weight"]
 
 
 @pytest.mark.full
@@ -191,13 +201,9 @@ def test_drill_passes_when_directors_are_also_real_servers() -> None:
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
 def test_drill_passes_with_bgp_ecmp() -> None:
-    files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "bgp-ecmp").glob("*.conf")))
     program("bird")
-    process = lab("drill", "-j", *files)
-    out, errors = process.communicate(timeout=240)
-    outcomes = {each["step"]: (each["passed"], each["measured"]) for each in json.loads(out)}
-    assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == [], errors
-    assert {"crash a node", "reboot the crashed node", "drain another node (relevo failover bgp)"} <= outcomes.keys()
+    measured, _ = drill(*example("bgp-ecmp"))
+    assert {"crash a node", "reboot the crashed node", "drain another node (relevo failover bgp)"} <= measured.keys()
 
 
 @pytest.mark.full
@@ -205,15 +211,11 @@ def test_drill_passes_with_bgp_ecmp() -> None:
 def test_drill_passes_with_client_server_and_heartbeat_networks(stage_name: str, tmp_path: Path) -> None:
     for priority in ("150", "100"):
         (tmp_path / priority).write_text(THREE_NETWORKS.replace("PRIORITY", priority))
-    process = lab("drill", "-j", "--speed-up", "50", "--backend", stage_name, str(tmp_path / "150"), str(tmp_path / "100"))
-    out, errors = process.communicate(timeout=240)
-    assert process.returncode == 0, errors
+    measured, errors = drill("--speed-up", "50", "--backend", stage_name, str(tmp_path / "150"), str(tmp_path / "100"))
     assert "A generated key replaces unreadable key files: /nonexistent/sync.key." in errors
     if stage_name == "namespaces":
         assert "networks 192.0.2.0/24 (eth0), 10.0.0.0/24 (eth1), 172.16.0.0/24 (eth2)" in errors
-        assert {step["step"]: step["measured"] for step in json.loads(out)}["crash the master"].endswith(
-            " 0 of 20 open connections lost"
-        )
+        assert measured["crash the master"].endswith(" 0 of 20 open connections lost")
 
 
 def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) -> None:
@@ -222,11 +224,9 @@ def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) 
         (tmp_path / "url").write_text(f"http://127.0.0.1:{chat.getsockname()[1]}/")
         (tmp_path / "url").chmod(0o600)
         (tmp_path / "conf").write_text(ONE_MAIL_SERVER.replace("DIRECTORY", str(tmp_path)))
-        process = lab("drill", "-j", "--speed-up", "20", "--backend", "loopback", str(tmp_path / "conf"))
-        out, errors = process.communicate(timeout=240)
+        measured, errors = drill("--speed-up", "20", "--backend", "loopback", str(tmp_path / "conf"))
         assert not select.select([chat], [], [], 0)[0], "the webhook was called"
-    assert process.returncode == 0, errors
-    assert {step["step"]: step["measured"] for step in json.loads(out)}["check the email alerts"].startswith("5 emails received")
+    assert measured["check the email alerts"].startswith("5 emails received")
     assert "Keywords ignored to keep the lab isolated: quorum_down, webhook." in errors
     assert not (tmp_path / "ran").exists()
 
@@ -238,10 +238,7 @@ def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
     text = text.replace("TCP_CHECK {", "HTTP_GET {\n url {\n path /\n status_code 404\n }\n", 1)
     file = tmp_path / "broken.conf"
     file.write_text(text)
-    process = lab("drill", "-j", "--speed-up", "20", "--backend", "loopback", str(file))
-    out, _ = process.communicate(timeout=240)
-    assert process.returncode == 1
-    assert any(not o["passed"] for o in json.loads(out))
+    drill("--speed-up", "20", "--backend", "loopback", str(file), status=1)
 
 
 @on_backends("namespaces")

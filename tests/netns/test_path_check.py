@@ -19,13 +19,13 @@ from relevo.model.path_check import PathStatus, PathTarget, command_on_server
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServerEntry
-from relevo.planes import ipvs
 from relevo.probes.client_sample import sample_clients
 from relevo.probes.path_check import check_paths
 from relevo.wire import tcp
 from tests.conftest import shell
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, DirectorNetwork
 from tests.forked import in_child
+from tests.netns.conftest import require_plane
 from tests.support.clients import repeating
 from tests.support.waiting import wait_for_value, wait_until
 from tests.unit.in_process_daemon import RunningDaemon
@@ -286,11 +286,8 @@ FULL_CASES = [("ebpf", "DR"), ("ebpf", "firewall"), ("proxy", "firewall"), ("ipv
 @pytest.mark.parametrize(
     ("plane", "name"), [("ebpf", "NAT"), *(pytest.param(*case, marks=pytest.mark.full) for case in FULL_CASES)]
 )
-def test_service_that_has_never_worked_is_critical_until_the_fault_is_fixed(network, request, tmp_path, plane, name):
-    if plane == "ebpf":
-        request.getfixturevalue("ebpf")
-    elif plane == "ipvs" and (blocker := ipvs.unavailable_reason()):
-        pytest.skip(blocker)
+def test_service_that_has_never_worked_is_critical_until_the_fault_is_fixed(network, tmp_path, plane, name):
+    require_plane(plane)
     (host, fault, fix), cause = FAULTS[name], CAUSES[name]
     text = f"""
         global_defs {{

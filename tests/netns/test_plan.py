@@ -6,9 +6,10 @@ and scripts are added, removed and changed.
 
 from __future__ import annotations
 
+import contextlib
 import random
 import socket
-import threading
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
@@ -24,6 +26,7 @@ from tests.netns.conftest import addresses_of, build, run_all
 from tests.netns.example_cluster import VIP, use_external_client_address
 from tests.netns.load import Load
 from tests.scale import sized
+from tests.support.clients import counting_results
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -106,8 +109,6 @@ def random_configuration(rng: random.Random, plane: str) -> str:
 
 @pytest.fixture(params=["", "data_plane proxy"], ids=["packets", "proxy"])
 def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> Iterator[Cluster]:
-    from relevo.lab.backends import NamespaceBackend
-
     files = []
     for name, state, priority in (("master", "MASTER", 150), ("backup", "BACKUP", 100)):
         file = tmp_path / f"{name}.conf"
@@ -117,29 +118,18 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> It
         yield run_all(cluster)
 
 
-class Transfer(threading.Thread):
-    """A keep-alive connection to the permanent service that sends requests until ``ending`` is set."""
+@contextlib.contextmanager
+def transfer(cluster: Cluster) -> Iterator[Counter[str]]:
+    """Send requests on one connection to the permanent service, and count their results."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__()
-        with cluster.backend.inside(cluster.topology.client):
-            self._socket = socket.create_connection((VIP, 80), 5.0)
-        self._socket.settimeout(5.0)
-        self.ending = threading.Event()
-        self.responses = 0
-        self.error = ""
+    def request() -> str | None:
+        sock.sendall(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n")
+        return None if b"200 OK" in sock.recv(65536) else "no response"
 
-    def run(self) -> None:
-        try:
-            while not self.ending.is_set():
-                self._socket.sendall(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n")
-                if b"200 OK" not in self._socket.recv(65536):
-                    self.error = "no response"
-                    return
-                self.responses += 1
-                self.ending.wait(0.01)
-        except OSError as error:
-            self.error = str(error)
+    with cluster.backend.inside(cluster.topology.client):
+        sock = socket.create_connection((VIP, 80), 5.0)
+    with sock, counting_results(request) as results:
+        yield results
 
 
 def table_of(run_dir: Path) -> dict[str, dict[str, int]]:
@@ -162,6 +152,26 @@ def server_names(before: dict[str, dict[str, int]], after: dict[str, dict[str, i
     return {f"{server} {word} {key}" for key in after for server in after[key] if server not in before.get(key, {})}
 
 
+def reload_as_planned(pair: Cluster, master: Host) -> int:
+    """Verify that a reload does what its plan has predicted, and return the number of its steps."""
+    run_dir = pair.run_dir(master)
+    addresses, table = addresses_of(pair, master), table_of(run_dir)
+    planned = send_request(run_dir, schema.Plan())
+    assert not planned.refused and not planned.problems
+    reloaded = send_request(run_dir, schema.Reload())
+    assert not reloaded.problems
+    assert reloaded.steps == planned.steps
+    after = addresses_of(pair, master)
+    changed = {f"{each}/32 dev eth0" for each in after - addresses}, {f"{each}/32 dev eth0" for each in addresses - after}
+    assert (names(planned.steps, StepAction.ADD_ADDRESS), names(planned.steps, StepAction.REMOVE_ADDRESS)) == changed
+    present = table_of(run_dir)
+    assert names(planned.steps, StepAction.ADD_SERVER) == server_names(table, present, "to")
+    gone = {key: servers for key, servers in table.items() if key in present}  # other servers go with their service
+    assert names(planned.steps, StepAction.DELETE_SERVER) == server_names(present, gone, "of")
+    assert names(planned.steps, StepAction.DELETE_SERVICE) == set(table) - set(present)
+    return len(reloaded.steps)
+
+
 def test_reloads_match_their_plans_and_disrupt_no_unchanged_service(pair: Cluster) -> None:
     master, backup = pair.topology.directors
     file, run_dir = Path(pair.snapshot(master).file), pair.run_dir(master)
@@ -169,32 +179,15 @@ def test_reloads_match_their_plans_and_disrupt_no_unchanged_service(pair: Cluste
     wait_until(lambda: len(table_of(run_dir).get(f"TCP {VIP}:80", {})) == 2, 10.0, "the table is filled")
     use_external_client_address(pair)
     load = Load(pair, Endpoint(VIP, 80), connections=8)
-    transfer = Transfer(pair)
-    transfer.start()
     rng = random.Random(20261130)
     done = 0
-    for _ in range(RELOADS):
-        wait_until(lambda: is_settled(pair, master), 10.0, "every instance is master, and every script has a result")
-        file.write_text(random_configuration(rng, plane))
-        addresses, table = addresses_of(pair, master), table_of(run_dir)
-        planned = send_request(run_dir, schema.Plan())
-        assert not planned.refused and not planned.problems
-        reloaded = send_request(run_dir, schema.Reload())
-        assert not reloaded.problems
-        assert reloaded.steps == planned.steps
-        done += len(reloaded.steps)
-        after = addresses_of(pair, master)
-        changed = {f"{each}/32 dev eth0" for each in after - addresses}, {f"{each}/32 dev eth0" for each in addresses - after}
-        assert (names(planned.steps, StepAction.ADD_ADDRESS), names(planned.steps, StepAction.REMOVE_ADDRESS)) == changed
-        present = table_of(run_dir)
-        assert names(planned.steps, StepAction.ADD_SERVER) == server_names(table, present, "to")
-        gone = {key: servers for key, servers in table.items() if key in present}  # other servers go with their service
-        assert names(planned.steps, StepAction.DELETE_SERVER) == server_names(present, gone, "of")
-        assert names(planned.steps, StepAction.DELETE_SERVICE) == set(table) - set(present)
-    transfer.ending.set()
-    transfer.join()
-    assert transfer.error == ""
-    assert transfer.responses > RELOADS
+    with transfer(pair) as results:
+        for _ in range(RELOADS):
+            wait_until(lambda: is_settled(pair, master), 10.0, "every instance is master, and every script has a result")
+            file.write_text(random_configuration(rng, plane))
+            done += reload_as_planned(pair, master)
+    assert results.keys() == {"ok"}, results
+    assert results["ok"] > RELOADS
     assert load.finish() > RELOADS
     snapshot = pair.snapshot(master)
     assert next(each for each in snapshot.vrrp.instances if each.name == "VI_1").became_master == 1

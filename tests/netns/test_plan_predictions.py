@@ -123,8 +123,8 @@ class MeasuredImpact(NamedTuple):
         return bool(self.lost or self.failed or self.masters != ("one",))
 
 
-class Pair:
-    """Two directors and their client. The first director's configuration is edited."""
+class ImpactProbe:
+    """Measures what a change of the first director's configuration does to the client of a lab."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -191,24 +191,24 @@ def responds(sock: socket.socket) -> bool:
 
 
 @pytest.fixture(params=["auto", "proxy"])
-def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> Iterator[Pair]:
+def probe(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> Iterator[ImpactProbe]:
     for name, priority in (("one", "150"), ("two", "100")):
         (tmp_path / name).write_text(FILE.replace("NAME", name).replace("PRIORITY", priority).replace("PLANE", request.param))
     with build(NamespaceBackend(), (str(tmp_path / "one"), str(tmp_path / "two")), speed_up=1.0) as cluster:
         use_external_client_address(run_all(cluster))
-        yield Pair(cluster)
+        yield ImpactProbe(cluster)
 
 
-def test_no_disruptive_change_is_predicted_to_be_harmless(pair: Pair) -> None:
-    original, wrong = pair.file.read_text(), []
+def test_no_disruptive_change_is_predicted_to_be_harmless(probe: ImpactProbe) -> None:
+    original, wrong = probe.file.read_text(), []
     # The impact of the other changes depends on the data plane; the harmless ones are harmless on all.
-    relayed = pair.cluster.snapshot(pair.master).balancer.plane == "proxy"
+    relayed = probe.cluster.snapshot(probe.master).balancer.plane == "proxy"
     for change in (change for change in CHANGES if change.summary == NO_IMPACT or not relayed):
-        wait_until(pair.is_in_initial_state, 30.0, f"the initial state is restored before: {change.name}")
+        wait_until(probe.is_in_initial_state, 30.0, f"the initial state is restored before: {change.name}")
         assert change.old in original
-        pair.file.write_text(original.replace(change.old, change.new))
-        plan = pair.relevo("plan")
-        impact = pair.reload_under_traffic()
+        probe.file.write_text(original.replace(change.old, change.new))
+        plan = probe.relevo("plan")
+        impact = probe.reload_under_traffic()
         summary = plan.splitlines()[0]
         clients = (
             f"{impact.lost} of {HELD} held lost | {impact.failed} of {impact.opened} new failed | {' → '.join(impact.masters)}"
@@ -225,6 +225,6 @@ def test_no_disruptive_change_is_predicted_to_be_harmless(pair: Pair) -> None:
         ):
             wrong.append(f"{change.name}: {impact}\n{plan}")
         if "0 changes" not in summary:
-            pair.relevo("reload", "--rollback")
-            assert pair.relevo("plan", "--rollback").startswith("0 changes")
+            probe.relevo("reload", "--rollback")
+            assert probe.relevo("plan", "--rollback").startswith("0 changes")
     assert not wrong, "\n".join(wrong)

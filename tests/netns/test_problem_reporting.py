@@ -19,14 +19,13 @@ import pytest
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind
 from relevo.observe.health import health_of
-from tests.conftest import program
 from tests.netns.conftest import FILES, StartExample
+from tests.netns.example_cluster import WEB_URL, start_prometheus
 from tests.netns.failure_scenarios import KEY, SCENARIOS, Scenario, ScenarioRig, adverts_lost_one_way, host_down_and_four_problems
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces]
 
-WEB_URL = "http://127.0.0.1:9165"
 RULES = Path(__file__).parents[2] / "packaging" / "monitoring" / "alerts.yml"
 PROMETHEUS = """
 global: {scrape_interval: 1s, evaluation_interval: 1s}
@@ -57,16 +56,13 @@ def testbed(ebpf: None, start_example: StartExample, tmp_path: Path) -> Scenario
         written.append(str(tmp_path / file.name))
     cluster = start_example(tuple(written), speed_up=5.0)
     (tmp_path / "alerts.yml").write_text(re.sub(r"\n +for: .*", "", RULES.read_text()))
-    (tmp_path / "prometheus.yml").write_text(PROMETHEUS)
-    argv = [program("prometheus"), f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"]
-    cluster.run_in(cluster.topology.directors[0], "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
+    start_prometheus(cluster, cluster.topology.directors[0], tmp_path, PROMETHEUS)
     made = ScenarioRig(cluster, tmp_path)
     wait_until(lambda: prometheus_is_ready(made), 30, "Prometheus is ready")
     return made
 
 
 def prometheus_is_ready(testbed: ScenarioRig) -> bool:
-    """Return whether Prometheus is ready."""
     try:
         return get(testbed, "http://127.0.0.1:9090/-/ready")[0] == HTTPStatus.OK
     except URLError:
@@ -83,7 +79,7 @@ def get(testbed: ScenarioRig, url: str) -> tuple[int, str]:
 
 
 def kinds(testbed: ScenarioRig) -> set[Kind]:
-    return {each.kind for each in health_of(testbed.cluster.snapshot(testbed.directors[0])).problems}
+    return {each.kind for each in problems(testbed)}
 
 
 def alerts(testbed: ScenarioRig, kind: Kind | None = None) -> set[str]:
@@ -142,14 +138,10 @@ def test_host_down_in_500_services_hides_none_of_four_other_problems(testbed: Sc
 
 def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause(testbed: ScenarioRig) -> None:
     def held() -> list[float | None]:
-        return [
-            held.since_at
-            for held in testbed.cluster.snapshot(testbed.directors[0]).raised_problems
-            if held.kind is Kind.ADVERTS_BLOCKED
-        ]
+        return [held.since_at for held in testbed.snapshot().raised_problems if held.kind is Kind.ADVERTS_BLOCKED]
 
     def sent() -> int:
-        return sum(router.adverts_sent for router in testbed.cluster.snapshot(testbed.directors[0]).vrrp.instances)
+        return sum(router.adverts_sent for router in testbed.snapshot().vrrp.instances)
 
     with adverts_lost_one_way(testbed):
         wait_until(held, LIMIT_S, "the master reports that its adverts are lost")
@@ -162,7 +154,7 @@ def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause
 
 
 def problems(testbed: ScenarioRig) -> tuple[Problem, ...]:
-    return health_of(testbed.cluster.snapshot(testbed.directors[0])).problems
+    return health_of(testbed.snapshot()).problems
 
 
 def check_outputs(testbed: ScenarioRig, scenario: Scenario) -> tuple[object, ...]:
@@ -210,7 +202,7 @@ def check_explain_and_events(testbed: ScenarioRig, reported: Problem) -> None:
 
 def check_peer(testbed: ScenarioRig, scenario: Scenario, level: str) -> None:
     def peer_health() -> list[tuple[str, str]]:
-        return [(peer.level, peer.worst[:20]) for peer in testbed.cluster.snapshot(testbed.directors[1]).balancer.directors[1:]]
+        return [(peer.level, peer.worst[:20]) for peer in testbed.snapshot(on=1).balancer.directors[1:]]
 
     def worst() -> str:
         return "".join(map(str, problems(testbed)[:1]))[:20]
@@ -218,11 +210,7 @@ def check_peer(testbed: ScenarioRig, scenario: Scenario, level: str) -> None:
     if scenario.peer == "reports it":
         wait_until(lambda: peer_health() == [(level, worst())], LIMIT_S, "the peer reports this node's health")
     elif scenario.peer == "loses contact":
-        wait_until(
-            lambda: testbed.cluster.snapshot(testbed.directors[1]).balancer.unreachable_directors,
-            LIMIT_S,
-            "the peer loses contact",
-        )
+        wait_until(lambda: testbed.snapshot(on=1).balancer.unreachable_directors, LIMIT_S, "the peer loses contact")
     else:
         assert not testbed.cluster.running(testbed.directors[1].name)
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests.conftest import program
 from tests.netns.conftest import StartExample
-from tests.netns.example_cluster import WEB_URL, get, with_web
+from tests.netns.example_cluster import WEB_URL, get, start_prometheus, with_web
 from tests.support.waiting import wait_until
 from tests.unit.web.grafana import QUERIES
 
@@ -55,13 +55,11 @@ def test_prometheus_finds_every_series_of_the_dashboard_rules_and_keepalived_exp
     files = with_web(tmp_path)
     for file in map(Path, files):
         file.write_text(file.read_text().replace("listen 127.0.0.1\n", "listen 127.0.0.1\n    keepalived_metrics\n"))
-    (tmp_path / "prometheus.yml").write_text(CONFIGURATION)
-    argv = [program("prometheus"), f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"]
     cluster = start_example(files)
     master = cluster.topology.directors[0]
     metrics = get(cluster, master, f"{WEB_URL}/metrics")
     promtool("check", "metrics", stdin=metrics)
-    cluster.run_in(master, "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
+    start_prometheus(cluster, master, tmp_path, CONFIGURATION)
 
     def is_scrape_stored() -> bool:
         """Prometheus lists the first names while it still reads a scrape. It stores ``up`` after all other series."""

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import signal
 import socket
 from http.client import HTTPConnection
@@ -9,46 +10,26 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.client import Client, still_alive
-from relevo.lab.namespaces import netlink
-from relevo.model import Endpoint
+from relevo.lab.client import still_alive
 from relevo.model.problem_kinds import Kind
 from relevo.model.web import DEFAULT_PORT
 from relevo.observe.health import health_of
 from relevo.planes import registry
 from relevo.planes.ebpf.loader.pins import remove_pins
-from tests.netns.conftest import FILES, START_LIMIT_S, state_of, wait_for_log
+from tests.netns.conftest import START_LIMIT_S, addresses_of, example_with, require_plane, state_of, wait_for_log
+from tests.netns.example_cluster import WEB, client_of
 from tests.netns.failure_scenarios import plane_cannot_be_rebuilt
 from tests.scale import sized
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces]
 
-WEB = Endpoint("192.168.6.240", 80)
 LIMIT_S = 15.0
 ROUNDS = sized(1, 10)
 
 
-def files(directory, plane, instance="", top_level=""):
-    """Write the example's files with a data plane and further lines."""
-    for file in map(Path, FILES):
-        text = file.read_text().replace("global_defs {", f"global_defs {{\ndata_plane {plane}", 1)
-        if instance:
-            text = text.replace("state MASTER", "state BACKUP").replace("state BACKUP", f"state BACKUP\n{instance}")
-        (directory / file.name).write_text(text + top_level)
-    return tuple(str(directory / Path(file).name) for file in FILES)
-
-
 def holders(cluster):
-    found = []
-    for director in cluster.topology.directors:
-        with cluster.backend.inside(director), netlink() as ip:
-            found += [director for address in ip.get_addr() if address.get_attr("IFA_LOCAL") == WEB.address]
-    return found
-
-
-def client_of(cluster):
-    return Client(cluster.backend, cluster.topology.client)
+    return [director for director in cluster.topology.directors if WEB.address in addresses_of(cluster, director)]
 
 
 def is_served(cluster):
@@ -71,7 +52,10 @@ def wait_until_settled(cluster):
 
 @pytest.mark.usefixtures("ebpf")
 def test_removed_pins_are_restored_and_the_peer_takes_over_only_if_that_fails(start_example, tmp_path):
-    cluster = start_example(files(tmp_path, "ebpf", instance="nopreempt"))
+    files = example_with(tmp_path, "data_plane ebpf")
+    for file in map(Path, files):
+        file.write_text(re.sub("state (MASTER|BACKUP)", "state BACKUP\nnopreempt", file.read_text()))
+    cluster = start_example(files)
     master, backup = cluster.topology.directors
     pins = registry.pin_directory(cluster.run_dir(master))
     wait_until_settled(cluster)
@@ -89,7 +73,7 @@ def test_removed_pins_are_restored_and_the_peer_takes_over_only_if_that_fails(st
 
     with plane_cannot_be_rebuilt(cluster, master):
         wait_until(lambda: holders(cluster) == [backup] and is_served(cluster), 2 * LIMIT_S, "the peer serves clients")
-        wait_for_log(cluster, master, "cannot rebuild the data plane, so the balancer process keeps running")
+        wait_for_log(cluster, master, "cannot rebuild")
         assert cluster.worker_pid(master, "balancer") == balancer
 
         def kinds():
@@ -102,7 +86,7 @@ def test_removed_pins_are_restored_and_the_peer_takes_over_only_if_that_fails(st
 
 @pytest.mark.usefixtures("ebpf")
 def test_inaccessible_pins_are_only_a_warning(start_example, tmp_path):
-    cluster = start_example(files(tmp_path, "ebpf"))
+    cluster = start_example(example_with(tmp_path, "data_plane ebpf"))
     master = cluster.topology.directors[0]
     pins = registry.pin_directory(cluster.run_dir(master))
     wait_until_settled(cluster)
@@ -127,10 +111,11 @@ def test_inaccessible_pins_are_only_a_warning(start_example, tmp_path):
         *(pytest.param("ebpf", role, marks=pytest.mark.full) for role in ("vrrp", "balancer")),
     ],
 )
-def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path, request):
-    if plane == "ebpf":
-        request.getfixturevalue("ebpf")
-    cluster = start_example(files(tmp_path, plane, top_level="web {\nlisten 127.0.0.1\n}\n" if role == "web" else ""))
+def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path):
+    require_plane(plane)
+    cluster = start_example(
+        example_with(tmp_path, f"data_plane {plane}", "web {\nlisten 127.0.0.1\n}\n" if role == "web" else "")
+    )
     master = cluster.topology.directors[0]
     for _ in range(ROUNDS):
         wait_until_settled(cluster)

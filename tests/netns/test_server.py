@@ -9,17 +9,17 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.lab.client import Client, still_alive
+from relevo.lab.client import still_alive
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, ServerMode
 from tests.netns.conftest import on_backends
+from tests.netns.example_cluster import WEB, client_of, served_client
 from tests.netns.load import Load
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
-WEB = Endpoint("192.168.6.240", 80)
 DRAINED = "192.168.6.5"
 
 
@@ -36,7 +36,7 @@ def weight_of(cluster: Cluster, address: str) -> int:
 @on_backends("namespaces")
 def test_drain_keeps_connections_and_sends_new_ones_to_other_servers(cluster: Cluster) -> None:
     director = cluster.topology.directors[0]
-    client = Client(cluster.backend, cluster.topology.client)
+    client = client_of(cluster)
     services = cluster.snapshot(director).balancer.services
     service = next(each for each in services if len(each.servers) > 1 and str(each.port).endswith("80"))
     web, drained, before = Endpoint(service.address, service.port), service.servers[0].address, service.servers[0].weight
@@ -63,10 +63,7 @@ def test_drain_keeps_connections_and_sends_new_ones_to_other_servers(cluster: Cl
 @pytest.mark.usefixtures("namespaces")
 @on_backends("namespaces")
 def test_drain_under_load_fails_no_request(cluster: Cluster) -> None:
-    if cluster.backend.name != "namespaces":
-        pytest.skip("wrk has one address, which the loopback backend does not route")
-    client = Client(cluster.backend, cluster.topology.client)
-    wait_until(lambda: bool(client.identify_server(WEB)), 15, "the service responds")
+    served_client(cluster, 15)
     with cluster.backend.inside(cluster.topology.client), netlink() as ip:  # replies to this address return via the director
         source = cluster.backend.client_address(0)
         ip.route("add", dst=f"{WEB.address}/32", oif=index_of(ip, "eth0"), prefsrc=source)

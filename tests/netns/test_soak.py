@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from relevo.planes import ebpf
 from tests.deployments.soak import plan
+from tests.netns.conftest import require_plane
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -34,8 +34,7 @@ def test_seed_always_generates_the_same_rounds() -> None:
 @pytest.mark.parametrize(("plane", "rounds"), [("ebpf", "11,19,69"), pytest.param("proxy", "14,16", marks=pytest.mark.full)])
 def test_cluster_recovers_after_faults(plane: str, rounds: str) -> None:
     """These rounds have found bugs: a split brain, an isolated node, and a competing master that is killed."""
-    if plane == "ebpf" and ebpf.unavailable_reason():
-        pytest.skip(f"ebpf: {ebpf.unavailable_reason()}")
+    require_plane(plane)
     done = soak("--seeds", "3", "--plane", plane, "--rounds", rounds)
     assert (done.returncode, "0 violations" in done.stdout) == (0, True), done.stdout + done.stderr
 
@@ -49,8 +48,7 @@ def test_cluster_recovers_after_faults(plane: str, rounds: str) -> None:
     ],
 )
 def test_injected_bug_is_detected(breakage: str, plane: str, violation: str) -> None:
-    if plane == "ebpf" and ebpf.unavailable_reason():
-        pytest.skip(f"ebpf: {ebpf.unavailable_reason()}")
+    require_plane(plane)
     done = soak("--seeds", "5", "--plane", plane, "--rounds", "13", "--settle", "8", "--break", breakage)
     assert done.returncode == 1, done.stdout + done.stderr
     assert violation in done.stdout

@@ -21,10 +21,10 @@ from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.topology import Host
-from tests.conftest import program
 from tests.netns.conftest import build, run_relevo
-from tests.netns.example_cluster import get
+from tests.netns.example_cluster import get, start_prometheus
 from tests.netns.known_load import NODE, KnownLoad
+from tests.support.daemon import write_key
 from tests.support.waiting import wait_until
 from tests.unit.web.grafana import PANELS
 
@@ -50,7 +50,9 @@ RATES = ("connections", "refused", "packets_in", "packets_out", "bytes_in", "byt
 Figure = tuple[str, str, float | None]
 
 
-class Pair(NamedTuple):
+class Outputs(NamedTuple):
+    """The commands and pages of a lab's two nodes."""
+
     cluster: Cluster
     master: Host
     backup: Host
@@ -100,14 +102,11 @@ def configuration(number: int, secret: Path) -> str:
 
 
 @pytest.fixture
-def pair(tmp_path: Path) -> Iterator[Pair]:
-    secret = tmp_path / "key"
-    secret.write_text("a key of thirty-two bytes or so.")
-    secret.chmod(0o600)
+def outputs(tmp_path: Path) -> Iterator[Outputs]:
+    secret = write_key(tmp_path / "key")
     files = [tmp_path / f"lb{number + 1}.conf" for number in range(2)]
     for number, file in enumerate(files):
         file.write_text(configuration(number, secret))
-    argv = [program("prometheus"), f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"]
     with build(NamespaceBackend(), tuple(map(str, files)), 1.0) as cluster:
         (master, backup), client = cluster.topology.directors, cluster.topology.client
         cluster.start_servers()
@@ -115,12 +114,11 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
             urls = Dashboards(cluster.backend, [master, backup]).addresses.values()
         targets = {"targets": [urlsplit(url).netloc for url in urls], "labels": {"cluster": "test"}}
         job = {"job_name": "relevo", "scrape_interval": "2s", "static_configs": [targets]}
-        (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
-        cluster.run_in(client, "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
+        start_prometheus(cluster, client, tmp_path, json.dumps({"scrape_configs": [job]}))
         for director in (master, backup):
             cluster.start_director(director)
         wait_until(lambda: is_ready(cluster), 90, "the backup is in sync with the master")
-        yield Pair(cluster, master, backup)
+        yield Outputs(cluster, master, backup)
 
 
 def is_ready(cluster: Cluster) -> bool:
@@ -156,8 +154,8 @@ def figures_in_row(server: str, quantities: tuple[str, ...], cells: list[str]) -
     return ((server, quantity, number(value)) for quantity, value in zip(quantities, values, strict=False) if quantity)
 
 
-def status(pair: Pair) -> Iterator[Figure]:
-    _, _, text = pair.relevo(pair.master, "status", "--all").partition("\ndata plane ")
+def status(outputs: Outputs) -> Iterator[Figure]:
+    _, _, text = outputs.relevo(outputs.master, "status", "--all").partition("\ndata plane ")
     for subject, block in zip((NODE, *SERVICES), text.split("\n\n"), strict=True):
         yield from figures_in_text(subject, block)
     for server, service in SERVICE_OF.items():
@@ -166,17 +164,17 @@ def status(pair: Pair) -> Iterator[Figure]:
         yield from figures_in_row(server, ("", "active", "", "total", "connections", "share", "expected_share"), row[1].split())
 
 
-def cluster_status(pair: Pair) -> Iterator[Figure]:
-    for host in (pair.master, pair.backup):
-        text = pair.relevo(host, "cluster", "status")
+def cluster_status(outputs: Outputs) -> Iterator[Figure]:
+    for host in (outputs.master, outputs.backup):
+        text = outputs.relevo(host, "cluster", "status")
         rows = {words[0]: words for words in map(str.split, text.splitlines())}
         assert (rows["lb1"][3], rows["lb2"][3], rows["lb2"][5]) == ("100", "0", "0"), text
         yield NODE, "connections", float(rows["lb1"][5])
 
 
-def top(pair: Pair) -> Iterator[Figure]:
+def top(outputs: Outputs) -> Iterator[Figure]:
     screen = Screen()
-    screen.show(pair.cluster.snapshot(pair.master))
+    screen.show(outputs.cluster.snapshot(outputs.master))
     screen.press("f")  # shows the half-open column even if it has only zeros
     lines = ["".join(text for text, _ in line) for line in screen.lines(200, 40, time.time())]
     yield from figures_in_text(NODE, "\n".join(lines))
@@ -186,9 +184,9 @@ def top(pair: Pair) -> Iterator[Figure]:
         yield from figures_in_row(server, quantities, rows[server])
 
 
-def api(pair: Pair) -> Iterator[Figure]:
+def api(outputs: Outputs) -> Iterator[Figure]:
     summary, services, servers = (
-        json.loads(pair.page(f"/api/v1/{path}?counters=true")) for path in ("summary", "services", "servers")
+        json.loads(outputs.page(f"/api/v1/{path}?counters=true")) for path in ("summary", "services", "servers")
     )
     names = {f"TCP {VIP}:{port}": service for service, (port, _, _) in SERVICES.items()}
     names |= {f"{address}:{port}": server for port, _, each in SERVICES.values() for server, (address, _) in each.items()}
@@ -230,11 +228,11 @@ def figures_in_html(subject: str, fragment: str) -> Iterator[Figure]:
         yield from ((subject, "packets_in", number(count_in)), (subject, "packets_out", number(count_out or None)))
 
 
-def dashboard(pair: Pair) -> Iterator[Figure]:
+def dashboard(outputs: Outputs) -> Iterator[Figure]:
     pages = {NODE: "/"} | {service: f"/service?name={service}" for service in SERVICES}
     pages |= {server: f"/server?service={service}&name={server}" for server, service in SERVICE_OF.items()}
     for subject, path in pages.items():
-        page = pair.page(path).decode()
+        page = outputs.page(path).decode()
         yield from figures_in_html(subject, page.partition('<dl class="tiles"')[2].partition("</dl>")[0])
         for name, row in re.findall(r'<th scope="row">.*?<a [^>]*>(\w+)</a>(.*?)</tr>', page, re.DOTALL):
             yield from figures_in_html(name, row)
@@ -266,13 +264,13 @@ GRAFANA = {
 """The quantity of each query of the panels that show traffic or servers. The other queries must only succeed."""
 
 
-def grafana(pair: Pair) -> Iterator[Figure]:
+def grafana(outputs: Outputs) -> Iterator[Figure]:
     names = {str(port): service for service, (port, _, _) in SERVICES.items()}
     names |= {address: server for _, _, servers in SERVICES.values() for server, (address, _) in servers.items()}
     for panel in PANELS:
         for target, quantity in zip(panel["targets"], GRAFANA.get(panel["title"], [""] * len(panel["targets"])), strict=True):
             query = re.sub(r"\$[a-z]+", ".*", re.sub(r"\$__\w+", f"{WINDOW_S}s", target["expr"]))
-            answer = get(pair.cluster, pair.cluster.topology.client, f"{QUERY_URL}?{urlencode({'query': query})}")
+            answer = get(outputs.cluster, outputs.cluster.topology.client, f"{QUERY_URL}?{urlencode({'query': query})}")
             results: list[dict[str, Any]] = json.loads(answer)["data"]["result"]
             assert results or not quantity, query
             for result in results if quantity else ():
@@ -284,7 +282,7 @@ def grafana(pair: Pair) -> Iterator[Figure]:
                 yield subject, quantity.replace("bits", "bytes"), None if value != value else value
 
 
-VIEWS: tuple[Callable[[Pair], Iterator[Figure]], ...] = (status, cluster_status, top, api, dashboard, grafana)
+VIEWS: tuple[Callable[[Outputs], Iterator[Figure]], ...] = (status, cluster_status, top, api, dashboard, grafana)
 
 
 # -- the reference ---------------------------------------------------------------------------------------------------------
@@ -343,22 +341,22 @@ def is_steady(load: KnownLoad, start: float, end: float) -> bool:
 
 
 def read_under_steady_load(
-    view: Callable[[Pair], Iterator[Figure]], pair: Pair, load: KnownLoad
+    view: Callable[[Outputs], Iterator[Figure]], outputs: Outputs, load: KnownLoad
 ) -> tuple[list[Figure], float, float]:
     """Return the figures of a view, and the times between which it was read. Repeat if the host has stalled the client."""
     history_s = WINDOW_S + 5
     for _ in range(5):
         wait_until(lambda: is_steady(load, time.monotonic() - history_s, time.monotonic()), 180, "the load is steady")
-        start, figures, end = time.monotonic(), list(view(pair)), time.monotonic()
+        start, figures, end = time.monotonic(), list(view(outputs)), time.monotonic()
         if is_steady(load, start - history_s, end):
             return figures, start, end
     pytest.fail("the host is too busy for a steady load")
 
 
 @pytest.mark.alone  # other tests delay the client, whose load must be steady
-def test_every_view_matches_the_load_within_five_percent(pair: Pair) -> None:
+def test_every_view_matches_the_load_within_five_percent(outputs: Outputs) -> None:
     addresses = {address: server for _, _, servers in SERVICES.values() for server, (address, _) in servers.items()}
-    load = KnownLoad(pair.cluster, {host.name: addresses.get(host.address, "") for host in pair.cluster.topology.hosts()})
+    load = KnownLoad(outputs.cluster, {host.name: addresses.get(host.address, "") for host in outputs.cluster.topology.hosts()})
     wrong = []
     with load.running(
         (30, partial(load.request, "nat", (VIP, 80), hold=150)),
@@ -366,7 +364,7 @@ def test_every_view_matches_the_load_within_five_percent(pair: Pair) -> None:
         (10, partial(load.overload, "full", "full1", (VIP, 25), LIMIT)),
     ):
         for view in VIEWS:
-            figures, start, end = read_under_steady_load(view, pair, load)
+            figures, start, end = read_under_steady_load(view, outputs, load)
             assert figures
             worst = (0.0, "", "")
             for subject, quantity, shown in figures:
@@ -376,6 +374,6 @@ def test_every_view_matches_the_load_within_five_percent(pair: Pair) -> None:
                 if error > TOLERANCE:
                     wrong.append(f"{view.__name__}: {quantity} of {subject} is {shown}, but the client counted {references}")
             print(f"{view.__name__}: {len(figures)} figures, largest deviation {worst[0]:.1%} in {worst[1:]}")  # noqa: T201 - for -s
-        copies = sum(server.active for server in pair.cluster.snapshot(pair.backup).balancer.servers)
+        copies = sum(server.active for server in outputs.cluster.snapshot(outputs.backup).balancer.servers)
         assert copies > load.total(NODE)["active"] / 2, "the backup has copies that a view could count twice"
     assert not wrong, "\n".join(wrong)
