@@ -19,21 +19,18 @@ have a fixed order. The same calls with the same seed give the same result on an
 ``RELEVO_SEED=n pytest tests/sim/test_reload_equals_restart.py`` repeats one scenario and prints it. New code must use the same
 sources of time and randomness. No effect may depend on the order of a set of strings, as their hashes differ between processes.
 
-=================== ===================================================================
-lan                 the clock, and LAN segments with packet loss and partitions
-kernel              links, addresses and routes of a host, with Linux semantics
-host_network        a host's network stack: the kernel with cables and sockets
-host                runs the VRRP engine on that stack, like the VRRP process
-heartbeats          the host's heartbeat channel
-cluster_description describes a cluster: nodes, links, virtual routers
-build_cluster       builds that description from the nodes' configurations
-fault_events        the faults that can be injected
-fault_generator     random events for a cluster
-fault_injection     runs a cluster on hosts and injects faults
-invariants          properties that must hold in every scenario
-invariant_checker   checks the invariants and their time limits during a scenario
-outages             records the periods with no master or two masters
-scenario            runs events, skips idle time, and shrinks failing scenarios
-worst_case          the worst results of many scenarios, for ``relevo simulate``
-=================== ===================================================================
+=============== ==========================================================================
+lan             the clock, and LAN segments with packet loss and partitions
+kernel          links, addresses and routes of a host, with Linux semantics
+host_network    a host's network stack: the kernel with cables and sockets
+host            runs the VRRP engine on that stack, like the VRRP process
+heartbeats      the host's heartbeat channel
+cluster         the nodes, links and virtual routers that a set of configurations describes
+fault_events    the faults that can be injected, and random events for a cluster
+fault_injection runs a cluster on hosts and injects faults
+invariants      properties that must hold in every scenario, and their checker
+outages         records the periods with no master or two masters
+scenario        runs events, skips idle time, and shrinks failing scenarios
+worst_case      the worst results of many scenarios, for ``relevo simulate``
+=============== ==========================================================================
 """
