@@ -6,7 +6,6 @@ To repeat a counterexample such as seed 17, run ``pytest tests/sim/test_recorder
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 
 import msgspec
 import pytest
@@ -36,28 +35,30 @@ def run_random_events(run: Run, rng: random.Random) -> None:
     run.wait(SETTLED_S)
 
 
-@pytest.mark.parametrize("seed", seeds(40, 3000))
-def test_vrrp_replay_gives_same_decisions(seed: int) -> None:
+def check_vrrp_replay(seed: int, *, with_later_segment: bool) -> None:
     rng = random.Random(seed)
     run = Run(configuration(rng))
     run_random_events(run, rng)
     for host in (run.host, run.peer):
         replayed = decisions(segments(director=host.recording), InstanceChanged, GroupChanged)
         assert replayed[len(replayed) - len(host.events) :] == host.events
+    if with_later_segment:
+        started = run.simulation.now
+        run.host.recorder.begin(started)
+        run.wait(CONVERGED_S)
+        run_random_events(run, rng)
+        check_segments_since(started, director=run.host.recording)
 
 
-@pytest.mark.parametrize("seed", sorted({*LATER_SEEDS, 1013}))  # 1013: sending failed before the segment began
-def test_vrrp_replay_of_later_segment_gives_same_decisions(seed: int) -> None:
-    rng = random.Random(seed)
-    run = Run(configuration(rng))
-    run_random_events(run, rng)
-    started = run.simulation.now
-    run.host.recorder.begin(started)
-    run.wait(CONVERGED_S)
-    run_random_events(run, rng)
-    later = [each for each in segments(director=run.host.recording) if each.calls[0].at >= started]
+def check_segments_since(started: float, **recording: bytearray) -> None:
+    later = [each for each in segments(**recording) if each.calls[0].at >= started]
     assert later
     decisions(later)
+
+
+@pytest.mark.parametrize("seed", sorted({*seeds(40, 3000), 1013}))  # 1013: sending failed before the later segment began
+def test_vrrp_replay_gives_same_decisions(seed: int) -> None:
+    check_vrrp_replay(seed, with_later_segment=seed in LATER_SEEDS or seed == 1013)
 
 
 class Servers:
@@ -82,25 +83,22 @@ class Servers:
         self.host.run(self.host.now + services.SETTLED_S)
 
 
-@pytest.mark.parametrize("seed", sorted({*seeds(40, 3000), 1378}))  # 1378: a reload changes the leader of a shared check
-def test_balancer_replay_gives_same_decisions(seed: int) -> None:
+def check_balancer_replay(seed: int, *, with_later_segment: bool) -> None:
     servers = Servers(seed)
     servers.run_random_events()
     replayed = decisions(segments(balancer=servers.host.recording), ServerChanged, QuorumChanged)
     assert replayed == [effect for effect in servers.host.effects if isinstance(effect, ServerChanged | QuorumChanged)]
+    if with_later_segment:
+        started = servers.host.now
+        servers.host.recorder.begin(started)
+        servers.host.run(started + CONVERGED_S)
+        servers.run_random_events()
+        check_segments_since(started, balancer=servers.host.recording)
 
 
-@pytest.mark.parametrize("seed", LATER_SEEDS)
-def test_balancer_replay_of_later_segment_gives_same_decisions(seed: int) -> None:
-    servers = Servers(seed)
-    servers.run_random_events()
-    started = servers.host.now
-    servers.host.recorder.begin(started)
-    servers.host.run(started + CONVERGED_S)
-    servers.run_random_events()
-    later = [each for each in segments(balancer=servers.host.recording) if each.calls[0].at >= started]
-    assert later
-    decisions(later)
+@pytest.mark.parametrize("seed", sorted({*seeds(40, 3000), 1378}))  # 1378: a reload changes the leader of a shared check
+def test_balancer_replay_gives_same_decisions(seed: int) -> None:
+    check_balancer_replay(seed, with_later_segment=seed in LATER_SEEDS)
 
 
 # -- mutation tests -------------------------------------------------------------------------------------------------------
@@ -131,18 +129,16 @@ def without_quorums(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fault", "check"),
+    ("fault", "check", "needs_later_segment"),
     [
-        (without_timers, test_vrrp_replay_gives_same_decisions),
-        (without_second_failures, test_balancer_replay_gives_same_decisions),
-        (without_sockets, test_vrrp_replay_of_later_segment_gives_same_decisions),
-        (without_quorums, test_balancer_replay_of_later_segment_gives_same_decisions),
+        (without_timers, check_vrrp_replay, False),
+        (without_second_failures, check_balancer_replay, False),
+        (without_sockets, check_vrrp_replay, True),
+        (without_quorums, check_balancer_replay, True),
     ],
 )
-def test_injected_recorder_bug_is_found(
-    fault: Callable[[pytest.MonkeyPatch], None], check: Callable[[int], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_injected_recorder_bug_is_found(fault, check, needs_later_segment, monkeypatch: pytest.MonkeyPatch) -> None:
     fault(monkeypatch)
     with pytest.raises(AssertionError):
         for seed in range(300):
-            check(seed)
+            check(seed, with_later_segment=needs_later_segment)
