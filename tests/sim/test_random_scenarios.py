@@ -30,6 +30,7 @@ from relevo.sim.outages import OutageKind
 from relevo.sim.scenario import run, shrink_violation
 from tests.scale import seeds, sized
 from tests.sim.random_clusters import random_cluster, random_files
+from tests.sim.rig import block, compiled, vrrp_instance
 
 SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(40, 10_000)
 PARTS = sized(2, 100)
@@ -137,20 +138,18 @@ def test_skipping_idle_time_does_not_change_the_result(part, monkeypatch):
 
 # -- single faults, with outage times from the RFC ----------------------------------------------------------------------
 
-PAIR = "vrrp_instance V {{\ninterface eth0\nvirtual_router_id 51\npriority {}\nvirtual_ipaddress {{\n192.0.2.80\n}}\n}}"
 SKEW_S = (256 - 100) / 256
 
 
 def test_nodes_on_one_segment_share_subnet_regardless_of_other_links():
-    tracking = PAIR.replace("priority {}", "priority {}\ntrack_interface {{\nbond0\n}}")
-    files = {"a": compile_text(PAIR.format(150), "a").configuration, "b": compile_text(tracking.format(100), "b").configuration}
+    files = {"a": compiled(vrrp_instance(150)), "b": compiled(vrrp_instance(100, block("track_interface", "bond0")))}
     a, b = (node.interfaces for node in build_cluster(files).nodes.values())
     assert a["eth0"].gateway == b["eth0"].gateway != b["bond0"].gateway
 
 
 def run_on_pair(*events):
     """Run events on a pair with default timers, whose master is ``a``."""
-    files = {name: compile_text(PAIR.format(priority), name).configuration for name, priority in (("a", 150), ("b", 100))}
+    files = {"a": compiled(vrrp_instance(150)), "b": compiled(vrrp_instance(100))}
     return run(build_cluster(files), events, 0)
 
 

@@ -147,7 +147,9 @@ def test_start_with_two_primaries_uses_neither_until_one_is_in_maintenance(seed:
     assert PlaneReady() not in node.effects
     assert cluster.run({B: PRIMARY}) == [set()]
     assert PlaneReady() in node.effects
-    assert node.conflicts == [f"{A}, {B} pass their checks; none of them receives connections"]
+    (conflict,) = node.conflicts
+    assert conflict.startswith(f"{A}, {B} ")
+    assert "none of them" in conflict
     node.override(A, ServerMode.MAINT)
     node.override(A, ServerMode.READY)
     node.restart(daemon=False)

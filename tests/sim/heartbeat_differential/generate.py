@@ -12,6 +12,7 @@ from random import Random
 import msgspec
 
 from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
+from tests.sim.rig import block, sync_group
 
 PRIORITIES = {"a": 150, "b": 100, "c": 50}
 FENCE_S, SCRIPT_TIMEOUT_S = 1.0, 3.0
@@ -92,23 +93,19 @@ class Scenario(msgspec.Struct):
             settings += [f"heartbeat_timeout {self.detection_s:g}"] * (not self.is_tolerant)
             settings += ["no_quorum_policy yield"] * self.yields
             settings += ["fence_script /bin/true", f"script_timeout {SCRIPT_TIMEOUT_S}"] * (self.fence != "none")
-        blocks = [_block("global_defs", *settings), _block("track_file check", "file /run/check", "init_file 0")]
+        blocks = [block("global_defs", *settings), block("track_file check", "file /run/check", "init_file 0")]
         if self.layout == "group":
-            blocks.append(_block("vrrp_sync_group G", _block("group", "V", "W")))
+            blocks.append(sync_group())
         for number, (name, (link, vip)) in enumerate(self.instances.items(), 1):
             lines = [f"interface {link}", f"virtual_router_id {number}", f"priority {self.priority(node, name)}", "version 3"]
-            lines += [f"advert_int {self.advert_int}", "nopreempt" * self.nopreempt, _block("virtual_ipaddress", vip)]
-            lines.append(_block("track_file", f"check weight {0 if self.layout == 'group' else -70}"))
+            lines += [f"advert_int {self.advert_int}", "nopreempt" * self.nopreempt, block("virtual_ipaddress", vip)]
+            lines.append(block("track_file", f"check weight {0 if self.layout == 'group' else -70}"))
             # Which of two masters sends its delayed announcement last is chance, and would hide or fake differences.
             lines += ["garp_master_delay 0", "garp_lower_prio_delay 0"]
             if self.peers != "multicast":
-                lines.append(_block("unicast_peer", *(self.address(peer, link) for peer in self.nodes if peer != node)))
-            blocks.append(_block(f"vrrp_instance {name}", *lines))
+                lines.append(block("unicast_peer", *(self.address(peer, link) for peer in self.nodes if peer != node)))
+            blocks.append(block(f"vrrp_instance {name}", *lines))
         return "\n".join(blocks)
-
-
-def _block(head: str, *lines: str) -> str:
-    return "\n".join((f"{head} {{", *lines, "}"))
 
 
 def generate(seed: int) -> Scenario:
