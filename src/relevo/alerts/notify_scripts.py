@@ -22,8 +22,6 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Final
 
-from msgspec.structs import replace
-
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reporter
 from relevo.host.processes.run_command import not_started, run_for_error
@@ -240,7 +238,7 @@ class Notifier:
 
     async def _run(self, job: _Job) -> None:
         try:
-            command = prepare(job.script, self._globals)
+            command = prepare(job.script, self._globals).with_arguments(*job.arguments)
         except HostError as error:
             self._fail(job, not_started(str(error)).reason)
             return
@@ -250,7 +248,6 @@ class Notifier:
         else:
             timer, timeout_s = asyncio.get_running_loop().call_later(timeout_s, self._report_timeout, job, timeout_s), math.inf
         try:
-            command = replace(command, argv=(*command.argv, *job.arguments))
             failure = await run_for_error(command, timeout_s, self._report, lambda: self._is_stopping and timeout_s == math.inf)
         finally:
             if timer is not None:

@@ -28,7 +28,13 @@ from relevo.host.files.text_file import InvalidText
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
 from relevo.host.processes.run_command import CommandResult, Outcome, run_with_last_line
-from relevo.host.processes.script_security import Command, Identity, InsecureDependency, prepare, prepare_as, start_error
+from relevo.host.processes.script_security import (
+    Command,
+    Identity,
+    InsecureDependency,
+    prepare_as,
+    prepare_startable,
+)
 from relevo.host.sockets.hung_service import is_hung
 from relevo.model import Configuration, TrackerKind, TrackFile
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -115,17 +121,11 @@ class TrackersComponent(Component):
             if script.script is None:
                 continue
             try:
-                command = prepare(script.script, configuration.global_defs)
+                self._identities[script.name] = prepare_startable(script.script, configuration.global_defs).identity
             except HostError as error:
                 unusable[script.name] = str(error)
                 if isinstance(error, InsecureDependency):
                     refused.add(script.name)
-                continue
-            problem = start_error(command)
-            if problem:
-                unusable[script.name] = problem
-            else:
-                self._identities[script.name] = command.identity
         return unusable, refused
 
     async def shutdown(self) -> None:

@@ -7,6 +7,7 @@ import time
 import pytest
 
 from relevo.alerts import notify_scripts
+from relevo.host.processes.script_security import Command
 from relevo.model import GlobalDefs, Script
 from relevo.model.configuration import TimeoutAction
 from tests.unit.virtual_time import elapsed_s, on_virtual_clock
@@ -36,7 +37,7 @@ def scripts(monkeypatch):
     scripts = Scripts()
     job = notify_scripts._Job  # its default time is that of the real clock
     monkeypatch.setattr(notify_scripts, "_Job", lambda *fields: job(*fields, queued_at=time.monotonic()))
-    monkeypatch.setattr(notify_scripts, "prepare", lambda script, _: script)
+    monkeypatch.setattr(notify_scripts, "prepare", lambda script, _: Command(script.argv, None))
     monkeypatch.setattr(notify_scripts, "run_for_error", scripts.execute)
     return scripts
 

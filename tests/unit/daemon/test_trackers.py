@@ -16,12 +16,12 @@ from tests.unit.daemon.fake_daemon import FakeDaemon
 async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
     present, seen = [], []
 
-    async def run_command(argv, *, starting=None, **_):
+    async def run_command(command, timeout_s, *, starting=None, **_):
         async with starting or contextlib.nullcontext():
-            present.append(argv)
+            present.append(command)
             seen.append(len(present))
             await asyncio.sleep(0)
-            present.remove(argv)
+            present.remove(command)
         return CommandResult(Outcome.EXITED)
 
     monkeypatch.setattr("relevo.host.processes.run_command.run_command", run_command)

@@ -23,6 +23,7 @@ from relevo.daemon.worker_component import WorkerGivenUp
 from relevo.host.processes import fork as forks
 from relevo.host.processes.fork import fork
 from relevo.host.processes.run_command import Outcome, run_command, use_pidfd_watcher
+from relevo.host.processes.script_security import Command
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.effects import GroupChanged
@@ -42,7 +43,7 @@ def test_fork_does_not_disturb_running_commands(tmp_path: Path) -> None:
     async def work() -> Outcome:
         use_pidfd_watcher()
         script = f"touch {begun}; while ! test -e {go}; do sleep 0.02; done"
-        command = asyncio.create_task(run_command(["/bin/sh", "-c", script], timeout_s=30.0))
+        command = asyncio.create_task(run_command(Command(("/bin/sh", "-c", script), None), timeout_s=30.0))
         async with asyncio.timeout(20):
             while not begun.exists():
                 await asyncio.sleep(0.01)

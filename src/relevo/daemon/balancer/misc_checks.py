@@ -20,7 +20,7 @@ from relevo.fsm.check import Failure, Result, Weight
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Reporter, raise_or_clear
 from relevo.host.processes.run_command import CommandResult, Outcome, run_with_last_line
-from relevo.host.processes.script_security import Command, prepare, script_of, start_error
+from relevo.host.processes.script_security import Command, prepare_startable, script_of
 from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.problem_kinds import Kind
@@ -174,12 +174,12 @@ class MiscCommands:
     def _prepared(self, script: Script) -> Command | None:
         """Return the command for a script, or ``None`` if it cannot run."""
         try:
-            command = prepare(script, self._defaults)
-            problem = start_error(command)
+            command = prepare_startable(script, self._defaults)
         except HostError as error:
-            problem = str(error)
-        self._report_problem(_name(script), problem)
-        return None if problem else command
+            self._report_problem(_name(script), str(error))
+            return None
+        self._report_problem(_name(script), "")
+        return command
 
     def _report_problem(self, script: str, problem: str) -> None:
         if bool(problem) != (script in self._unusable):

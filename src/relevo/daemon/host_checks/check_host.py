@@ -34,8 +34,13 @@ from relevo.host.health_check_libraries import install_command, missing_librarie
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.local_addresses import local_addresses
 from relevo.host.processes import privileges
-from relevo.host.processes.script_security import missing_identity, needs_shell, prepare, script_of, start_error
-from relevo.model import Configuration, GlobalDefs, Script
+from relevo.host.processes.script_security import (
+    missing_identity,
+    needs_shell,
+    prepare_startable,
+    script_of,
+)
+from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck, TlsCheck
 from relevo.model.script import DEFAULT_USER
 from relevo.model.subnet_interface import vip_of_pending
@@ -159,11 +164,14 @@ class HostChecks:
     def _check_script(self, script: Script, keyword: str, path: list_references.KeywordPath) -> bool:
         """Report a script that cannot run or has no ``#!`` line. Return whether it can run."""
         owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
+        if missing := missing_identity(script.user, script.group):
+            message = f"{keyword} of {owner} cannot run: {missing} does not exist on this host"
+            self._add_at(path, Severity.ERROR, message, OFFLINE_HINT, keyword)
+            return False
         try:
-            program = _runnable_program(script, self.model.global_defs)
+            program = prepare_startable(script, self.model.global_defs).argv[0]
         except HostError as error:
-            severity = Severity.ERROR if missing_identity(script.user, script.group) else Severity.WARNING
-            self._add_at(path, severity, f"{keyword} of {owner} cannot run: {error}", OFFLINE_HINT, keyword)
+            self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {error}", OFFLINE_HINT, keyword)
             return False
         if needs_shell(program):
             # A keepalived built without libmagic, such as Debian's, fails to start it and treats that as a success.
@@ -339,13 +347,3 @@ class HostChecks:
                 )
                 hint = f"static_ipaddress {{ {missing} dev lo }}; {OFFLINE_HINT}"
                 self._add(Severity.WARNING, message, hint, "virtual_server", service.name)
-
-
-def _runnable_program(script: Script, defaults: GlobalDefs) -> str:
-    """Return the program of a script. Raise ``HostError`` if it cannot run on this host."""
-    if missing := missing_identity(script.user, script.group):
-        raise HostError(f"{missing} does not exist on this host")
-    command = prepare(script, defaults)
-    if problem := start_error(command):
-        raise HostError(problem)
-    return command.argv[0]

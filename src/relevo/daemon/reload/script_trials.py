@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from relevo.errors import HostError
 from relevo.host.processes.run_command import Outcome, run_command
-from relevo.host.processes.script_security import Command, prepare, start_error
-from relevo.model import Configuration, GlobalDefs, Script, TrackerKind, VrrpScript
+from relevo.host.processes.script_security import Command, prepare_startable
+from relevo.model import Configuration, TrackerKind, VrrpScript
 from relevo.model.snapshot import Snapshot
 
 MAX_WAIT_S: Final = 6.0
@@ -37,7 +37,7 @@ async def try_scripts(previous: Configuration, new: Configuration, before: Snaps
         if script.script is None or script.name not in tracked or script.script == old_commands.get(script.name):
             continue
         try:
-            command = _command_of(script.script, new.global_defs)
+            command = prepare_startable(script.script, new.global_defs)
         except HostError as error:
             unusable.append(f"vrrp_script {script.name} cannot run: {error}; install it on every node first")
             continue
@@ -51,16 +51,9 @@ def _succeeding_scripts(snapshot: Snapshot) -> set[str]:
     return {tracker.name for tracker in trackers if tracker.kind == TrackerKind.SCRIPT and tracker.value}
 
 
-def _command_of(script: Script, defaults: GlobalDefs) -> Command:
-    command = prepare(script, defaults)
-    if problem := start_error(command):
-        raise HostError(problem)
-    return command
-
-
 async def _run(script: VrrpScript, command: Command, starting: asyncio.Semaphore) -> str:
     timeout_s = min(script.timeout_s, MAX_WAIT_S)
-    result = await run_command(command.argv, timeout_s=timeout_s, identity=command.identity, file=command.file, starting=starting)
+    result = await run_command(command, timeout_s, starting=starting)
     has_no_result = result.outcome is Outcome.TIMED_OUT and timeout_s < script.timeout_s
     if result.succeeded or has_no_result:
         return ""

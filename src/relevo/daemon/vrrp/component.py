@@ -438,7 +438,5 @@ async def fence(configuration: Configuration, address: str) -> Fenced:
         command = prepare(script, settings)
     except HostError as error:
         return Fenced(address, str(error))
-    result = await run_command(
-        (*command.argv, address), timeout_s=settings.effective_fence_timeout_s, identity=command.identity, file=command.file
-    )
+    result = await run_command(command.with_arguments(address), settings.effective_fence_timeout_s)
     return Fenced(address, "" if result.succeeded else f"{command.argv[0]}: {result.reason}")

@@ -69,34 +69,33 @@ class CommandResult(msgspec.Struct, frozen=True):
 
 
 async def run_command(
-    argv: Sequence[str],
-    *,
+    command: Command,
     timeout_s: float,
-    identity: Identity | None = None,
-    file: str = "",
+    *,
     starting: asyncio.Semaphore | None = None,
     stdout: int = asyncio.subprocess.DEVNULL,
     stderr: int = asyncio.subprocess.DEVNULL,
     may_outlive: Callable[[], bool] | None = None,
 ) -> CommandResult:
-    """Run ``argv`` to completion; ``argv[0]`` is the path of the program, unless ``file`` is set. Arguments are passed unchanged.
+    """Run a command to completion. Its arguments are passed unchanged.
 
     Input and output are /dev/null. After ``timeout_s`` seconds, or when the caller is cancelled, the session receives SIGTERM and
     then SIGKILL. If the command exits in time, its background processes keep running. ``starting`` limits concurrent starts.
     If ``may_outlive`` returns true at a cancellation, the command receives only SIGTERM, and may outlive the daemon.
     """
-    if target := re.fullmatch(SOCKET_REDIRECTION, argv[0]):
+    program = command.argv[0]
+    if target := re.fullmatch(SOCKET_REDIRECTION, program):
         protocol, host, port = target.groups()
         return await _connect_once(protocol, host, port, timeout_s)
-    if argv[0].startswith(FILE_REDIRECTION):
-        return _open_once(argv[0].removeprefix(FILE_REDIRECTION).strip())
+    if program.startswith(FILE_REDIRECTION):
+        return _open_once(program.removeprefix(FILE_REDIRECTION).strip())
     process: Child
     try:
         async with starting or contextlib.nullcontext():
             if may_outlive is None:
-                process = await start(argv, identity, file=file, stdout=stdout, stderr=stderr)
+                process = await start(command, stdout, stderr)
             else:
-                process = await _start(IndependentProcess.spawn, argv, identity, file, stdout, stderr)
+                process = await _start(IndependentProcess.spawn, command, stdout, stderr)
     except HostError as error:
         return not_started(str(error), getattr(error.__cause__, "errno", None) or 0)
     try:
@@ -110,22 +109,23 @@ async def run_command(
     return await _result(process, status, timeout_s)
 
 
-async def run_with_last_line(command: Command, timeout_s: float, starting: asyncio.Semaphore) -> tuple[CommandResult, str]:
-    """Run a command; return its result and the last line of its standard output and standard error, escaped and truncated."""
+async def run_with_last_line(
+    command: Command,
+    timeout_s: float,
+    starting: asyncio.Semaphore | None = None,
+    *,
+    only_stderr: bool = False,
+    may_outlive: Callable[[], bool] | None = None,
+) -> tuple[CommandResult, str]:
+    """Run a command; return its result and the last line of its output, escaped and truncated."""
     try:
         tail = OutputTail()
     except OSError as error:
         return not_started(error.strerror or str(error), error.errno or 0), ""
+    stdout = asyncio.subprocess.DEVNULL if only_stderr else tail.write_end
     try:
-        pipe = tail.write_end
         result = await run_command(
-            command.argv,
-            timeout_s=timeout_s,
-            identity=command.identity,
-            file=command.file,
-            starting=starting,
-            stdout=pipe,
-            stderr=pipe,
+            command, timeout_s, starting=starting, stdout=stdout, stderr=tail.write_end, may_outlive=may_outlive
         )
     finally:
         line = await tail.close()
@@ -136,21 +136,7 @@ async def run_for_error(
     command: Command, timeout_s: float, report: Reporter, may_outlive: Callable[[], bool] | None = None
 ) -> str:
     """Run a command; return the failure reason, or an empty string on success. A failure logs the last line of standard error."""
-    try:
-        stderr_tail = OutputTail()
-    except OSError as error:
-        return not_started(error.strerror or str(error)).reason
-    try:
-        result = await run_command(
-            command.argv,
-            timeout_s=timeout_s,
-            identity=command.identity,
-            file=command.file,
-            stderr=stderr_tail.write_end,
-            may_outlive=may_outlive,
-        )
-    finally:
-        line = await stderr_tail.close()
+    result, line = await run_with_last_line(command, timeout_s, only_stderr=True, may_outlive=may_outlive)
     if line and not result.succeeded:
         report(Log(f"Last output of script {command.argv[0]}: {line}"))
     return result.reason
@@ -159,7 +145,7 @@ async def run_for_error(
 async def run_for_output(command: Command, timeout_s: float) -> bytes:
     """Run a command and return what it writes to its standard output; ``HostError`` if it fails, or writes too much."""
     try:
-        process = await start(command.argv, command.identity, file=command.file, stdout=asyncio.subprocess.PIPE)
+        process = await start(command, stdout=asyncio.subprocess.PIPE)
     except HostError as error:
         raise HostError(not_started(str(error)).reason) from error
     assert process.stdout is not None
@@ -177,7 +163,7 @@ async def run_for_output(command: Command, timeout_s: float) -> bytes:
         # Also kill background children, which would otherwise accumulate with each run.
         await asyncio.shield(terminate_session(process))
     if status:
-        raise HostError(f"killed by signal {-status}" if status < 0 else f"exited with status {status}")
+        raise HostError((await _result(process, status, timeout_s)).reason)
     return output
 
 
@@ -204,24 +190,17 @@ def use_pidfd_watcher() -> None:
 
 
 async def start(
-    argv: Sequence[str],
-    identity: Identity | None,
-    *,
-    file: str = "",
-    stdout: int = asyncio.subprocess.DEVNULL,
-    stderr: int = asyncio.subprocess.DEVNULL,
+    command: Command, stdout: int = asyncio.subprocess.DEVNULL, stderr: int = asyncio.subprocess.DEVNULL
 ) -> asyncio.subprocess.Process:
     """Start a command. Raises ``HostError`` on failure."""
-    return await _start(asyncio.create_subprocess_exec, argv, identity, file, stdout, stderr)
+    return await _start(asyncio.create_subprocess_exec, command, stdout, stderr)
 
 
-async def _start(
-    spawn: Callable[..., Awaitable[_Started]], argv: Sequence[str], identity: Identity | None, file: str, stdout: int, stderr: int
-) -> _Started:
-    program = file or argv[0]
+async def _start(spawn: Callable[..., Awaitable[_Started]], command: Command, stdout: int, stderr: int) -> _Started:
+    program, identity = command.file or command.argv[0], command.identity
     try:
         return await spawn(
-            *map(encode_lossless, argv),
+            *map(encode_lossless, command.argv),
             executable=encode_lossless(program),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=stdout,
@@ -233,7 +212,7 @@ async def _start(
         number = getattr(error, "errno", 0)
         # Try execve(2) first: the kernel checks the permissions, and may have an interpreter for the file.
         if number == errno.ENOEXEC and program != SHELL and needs_shell(program):
-            return await _start(spawn, (SHELL, "--", program, *argv[1:]), identity, "", stdout, stderr)
+            return await _start(spawn, Command((SHELL, "--", program, *command.argv[1:]), identity), stdout, stderr)
         if identity is not None and number == errno.EPERM and not _may_change_groups():
             reason = f"cannot switch to user {identity.uid}: the daemon needs CAP_SETGID and CAP_SETUID"
             raise HostError(reason) from error

@@ -1,7 +1,7 @@
 """Turns a configured script into a command that can be run: finds its program and its user, and applies the security checks.
 
     command = prepare(script, global_defs)  # HostError if it cannot or must not run
-    await run_command(command.argv, timeout_s=…, identity=command.identity, file=command.file)
+    await run_command(command, timeout_s=…)
 
 With ``enable_script_security``, a script that would run as root is rejected if any other user could change it, its interpreter,
 or a directory or symbolic link on the way to them. Call ``prepare`` before every run, because permissions and links change.
@@ -58,10 +58,21 @@ class Command(msgspec.Struct, frozen=True):
     file: str = ""
     """The file to execute, if it differs from ``argv[0]`` because its symbolic links have been resolved."""
 
+    def with_arguments(self, *arguments: str) -> Command:
+        return Command((*self.argv, *arguments), self.identity, self.file)
+
 
 def prepare(script: Script, defaults: GlobalDefs) -> Command:
     """Find the program and the user of a script; ``HostError`` if it cannot or must not run."""
     return prepare_as(identity_of(script.user, script.group, defaults), script, defaults)
+
+
+def prepare_startable(script: Script, defaults: GlobalDefs) -> Command:
+    """Like ``prepare``, but also raise ``HostError`` if the command could not be started now."""
+    command = prepare(script, defaults)
+    if problem := start_error(command):
+        raise HostError(problem)
+    return command
 
 
 def prepare_as(identity: Identity | None, script: Script, defaults: GlobalDefs) -> Command:

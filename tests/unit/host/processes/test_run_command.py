@@ -38,14 +38,14 @@ TIMEOUT_S = 60.0
 
 
 def run(*argv: str, limit_s: float = 10.0, identity: Identity | None = None) -> CommandResult:
-    return asyncio.run(run_command(argv, timeout_s=limit_s, identity=identity))
+    return asyncio.run(run_command(Command(argv, identity), limit_s))
 
 
 def run_until_timeout(ready: Path, *argv: str) -> CommandResult:
     """Run a command, and trigger its timeout as soon as it has written a line to ``ready``."""
 
     async def work() -> CommandResult:
-        running = asyncio.create_task(run_command(argv, timeout_s=TIMEOUT_S))
+        running = asyncio.create_task(run_command(Command(argv, None), timeout_s=TIMEOUT_S))
         while not running.done() and not (ready.exists() and ready.read_text().endswith("\n")):
             await asyncio.sleep(0.01)
         advance_clock(TIMEOUT_S)
@@ -69,7 +69,7 @@ def test_status_0_succeeds_without_a_reason() -> None:
 async def test_command_that_exited_during_a_stall_does_not_time_out(tmp_path: Path) -> None:
     """Runs several commands, because the loop may detect one exit in time."""
     argvs = [["/bin/sh", "-c", f"mkdir {tmp_path}/$$; exit 3"] for _ in range(8)]
-    running = [asyncio.create_task(run_command(argv, timeout_s=TIMEOUT_S)) for argv in argvs]
+    running = [asyncio.create_task(run_command(Command(argv, None), timeout_s=TIMEOUT_S)) for argv in argvs]
     while len(os.listdir(tmp_path)) < len(running):
         await asyncio.sleep(0.001)
     assert_exit(*map(int, os.listdir(tmp_path)))  # blocks the event loop
@@ -134,7 +134,7 @@ def test_stdin_is_empty_and_output_is_discarded(tmp_path: Path, capfd: pytest.Ca
 def test_waiting_for_commands_uses_no_threads() -> None:
     async def many() -> tuple[list[CommandResult], int]:
         use_pidfd_watcher()
-        tasks = [asyncio.create_task(run_command(["/bin/sleep", "0.2"], timeout_s=10.0)) for _ in range(30)]
+        tasks = [asyncio.create_task(run_command(Command(["/bin/sleep", "0.2"], None), timeout_s=10.0)) for _ in range(30)]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         threads = threading.active_count()
         return await asyncio.gather(*tasks), threads
@@ -209,7 +209,7 @@ async def test_cancellation_after_the_timeout_still_kills_the_command(tmp_path: 
     stubborn = write_script(
         tmp_path / "stubborn", f"trap 'echo > {signalled}' TERM; echo $$ > {pid}; while :; do sleep 0.05; done"
     )
-    task = asyncio.create_task(run_command((stubborn,), timeout_s=TIMEOUT_S))
+    task = asyncio.create_task(run_command(Command((stubborn,), None), timeout_s=TIMEOUT_S))
     while not (pid.exists() and pid.read_text()):
         await asyncio.sleep(0.01)
     advance_clock(TIMEOUT_S)
@@ -239,7 +239,7 @@ async def test_cancellation_kills_the_command(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     hanging = write_script(tmp_path / "hanging", f"echo $$ > {pid}; exec sleep 60")
 
-    task = asyncio.create_task(run_command((hanging,), timeout_s=60.0))
+    task = asyncio.create_task(run_command(Command((hanging,), None), timeout_s=60.0))
     while not (pid.exists() and pid.read_text()):
         await asyncio.sleep(0.01)
     task.cancel()
@@ -298,7 +298,7 @@ async def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", start)
     allowed = asyncio.Semaphore(2)
-    await asyncio.gather(*(run_command(["/bin/true"], timeout_s=10.0, starting=allowed) for _ in range(6)))
+    await asyncio.gather(*(run_command(Command(["/bin/true"], None), timeout_s=10.0, starting=allowed) for _ in range(6)))
     assert peak == 2
 
 
