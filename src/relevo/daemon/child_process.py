@@ -6,21 +6,17 @@ The child is forked without exec: it shares the imported modules, and is ready w
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import socket
 import time
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any
 
 from relevo.daemon.ipc_channel import AsyncChannel, PendingRequests
 from relevo.daemon.ipc_messages import Response
-from relevo.host import libc
+from relevo.host.processes.command_processes import POLL_INTERVAL_S, wait_on_pidfd
 from relevo.host.processes.fork import fork_connected, kill
 from relevo.wire.ipc_framing import InvalidMessage
-
-EXIT_POLL_S: Final = 0.05
-"""Interval at which a child is polled if it has no pidfd."""
 
 
 class Process:
@@ -69,20 +65,7 @@ async def wait_for_exit(pid: int) -> int:
     A closed channel is not enough: a thread of the child may still be waiting for a name server or a disk. SIGCHLD is not used
     either: every script raises it too, and a burst would fill Python's signal wakeup socket, so that SIGTERM would be lost.
     """
-    with contextlib.suppress(OSError):  # the kernel is older than 5.3, a container forbids the call, or no descriptor is free
-        await _wait_on_pidfd(pid)
+    await wait_on_pidfd(pid)
     while not (result := os.waitpid(pid, os.WNOHANG))[0]:
-        await asyncio.sleep(EXIT_POLL_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
     return os.waitstatus_to_exitcode(result[1])
-
-
-async def _wait_on_pidfd(pid: int) -> None:
-    descriptor = libc.pidfd_open(pid)
-    loop = asyncio.get_running_loop()
-    ended = asyncio.Event()
-    try:
-        loop.add_reader(descriptor, ended.set)
-        await ended.wait()
-    finally:
-        loop.remove_reader(descriptor)
-        os.close(descriptor)

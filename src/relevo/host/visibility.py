@@ -51,20 +51,29 @@ def is_access_denied(path: str) -> bool:
 def private_directory_of(path: str) -> str:
     """Return /tmp or /var/tmp if ``path`` is in it and other services see a different directory; otherwise an empty string."""
     for directory in TEMPORARY_DIRECTORIES:
-        if Path(path).is_relative_to(directory) and "systemd-private-" in _mount(directory)[0]:
+        if Path(path).is_relative_to(directory) and is_in_private_tmp(Path(directory)):
             return directory
     return ""
 
 
+def is_in_private_tmp(directory: Path) -> bool:
+    """Whether a directory is in the /tmp or /var/tmp that ``PrivateTmp=yes`` mounts for this service alone (systemd.exec(5))."""
+    resolved = Path(os.path.realpath(directory))
+    # The first match is the visible mount: the unit may bind one of the host's directories below its /tmp.
+    root = next((root for root, mount_point, _ in _mounts() if resolved.is_relative_to(mount_point)), "")
+    return "/systemd-private-" in root
+
+
 def _proc_options() -> dict[str, str]:
-    return dict(option.partition("=")[::2] for option in _mount("/proc")[1].split(","))
+    options = next((options for _, mount_point, options in _mounts() if mount_point == "/proc"), "")
+    return dict(option.partition("=")[::2] for option in options.split(","))
 
 
-def _mount(directory: str) -> tuple[str, str]:
-    """Return the root and the file system options of the last mount on a directory (proc_pid_mountinfo(5))."""
+def _mounts() -> list[tuple[str, str, str]]:
+    """Return the root, the mount point and the file system options of each mount, the last one first (proc_pid_mountinfo(5))."""
     try:
-        lines = Path("/proc/self/mountinfo").read_text(encoding="latin-1").split("\n")
+        lines = os.fsdecode(Path("/proc/self/mountinfo").read_bytes()).split("\n")
     except OSError:
-        return "", ""
+        return []
     mounts = (line.split(" ") for line in reversed(lines) if line)
-    return next(((fields[3], fields[-1]) for fields in mounts if fields[4] == directory), ("", ""))
+    return [(fields[3], fields[4], fields[-1]) for fields in mounts]

@@ -15,7 +15,7 @@ HIDDEN = (
 
 def mounted(*mounts):
     lines = (f"22 1 0:20 {root} {directory} rw - type source {options}\n" for root, directory, options in mounts)
-    return patch.object(Path, "read_text", return_value="".join(lines))
+    return patch.object(Path, "read_bytes", return_value="".join(lines).encode())
 
 
 @pytest.mark.parametrize(

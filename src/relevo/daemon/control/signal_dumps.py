@@ -19,10 +19,10 @@ import msgspec
 
 from relevo.daemon.component import Component, Daemon
 from relevo.fsm.reporting import Incident, raise_or_clear
+from relevo.host import visibility
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.path_security import remove_file
-from relevo.host.processes import systemd
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.snapshot import Snapshot
 from relevo.severity import Severity
@@ -71,7 +71,7 @@ class DumpsComponent(Component):
         declared = self.daemon.configuration.global_defs.dumps
         for kind, location in (("state", declared.state), ("stats", declared.stats), ("json", declared.json)):
             reason = ""
-            if location and (path := self._path(location, "keepalived")) and systemd.is_in_private_tmp(path.parent):
+            if location and (path := self._path(location, "keepalived")) and visibility.is_in_private_tmp(path.parent):
                 reason = (
                     f"the systemd unit has PrivateTmp=yes, so other programs cannot see its files in {path.parent}. "
                     f"Use a path in {self.daemon.options.runtime}, or run relevo-keepalived.service"

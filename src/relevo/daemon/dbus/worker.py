@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import itertools
 import os
-import pwd
 import socket
 from pathlib import Path
 from typing import Any, Final
@@ -38,6 +37,7 @@ from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import process_limits_report, set_problems
 from relevo.host import libc
+from relevo.host.files.run_dir import user_name
 from relevo.model.problem_kinds import Kind
 from relevo.severity import Severity
 
@@ -56,19 +56,13 @@ def serve(name: str, root: str, instances: tuple[InstanceObject, ...], sock: soc
     """Own the bus name ``name``, and serve the objects below the path ``root``."""
     os.nice(NICENESS)
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
-    service = Service(channel, name, _user_name(sandbox.identity(ROLE)[0]), ObjectTree(root, instances, _machine_id()))
-    if sandbox.identity(ROLE)[0] == 0:
+    uid, _ = sandbox.identity(ROLE)
+    service = Service(channel, name, user_name(uid, f"{uid} (which has no account)"), ObjectTree(root, instances, _machine_id()))
+    if uid == 0:
         channel.send(Log(f"the D-Bus process connects as root, because it cannot use the account {ROLE.user}", Severity.NOTICE))
     channel.send(process_limits_report("dbus", sandbox.confine(ROLE)))  # nothing can be imported from here on
     libc.freeze_and_trim_memory()
     asyncio.run(service.run())
-
-
-def _user_name(uid: int) -> str:
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return f"{uid} (which has no account)"
 
 
 def _machine_id() -> str:

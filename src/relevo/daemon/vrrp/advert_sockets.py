@@ -18,15 +18,13 @@ from msgspec.structs import replace
 
 from relevo.errors import HostError
 from relevo.fsm.reporting import ProblemLog, Reporter
-from relevo.host.sockets.vrrp_socket import MacvlanReceiver, RawVrrpSocket, ReceivedPacket, UdpVrrpSocket, open_socket
+from relevo.host.sockets.vrrp_socket import MacvlanReceiver, RawVrrpSocket, ReceivedPacket, Receiver, UdpVrrpSocket, open_socket
 from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.effects import CloseSocket, LimitSenders, OpenSocket, SendPacket, SocketSpec
 from relevo.node.vrrp.inputs import Input, PacketReceived, SendFailed, SocketFailed, SocketOpened
 
 MAX_PACKETS: Final = 64
 """Maximum number of packets that are read from one socket before the loop checks its timers again."""
-
-Receiver = RawVrrpSocket | UdpVrrpSocket | MacvlanReceiver
 
 
 class SharedSocket(msgspec.Struct):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 from relevo.firewall import no_accept_rules
@@ -28,7 +29,6 @@ class NoAcceptSets:
         """The latest time at which ``renew`` must be called."""
         self._renew_at = -math.inf
         self._configuration: Configuration | None = None  # at the last renewal
-        self._socket: NetlinkSocket | None = None  # stays open, because closing it waits for the kernel
 
     def add(self, configuration: Configuration, effects: Iterable[Effect]) -> None:
         """Drop the packets of the ``no_accept`` VIPs that ``effects`` are about to add."""
@@ -37,7 +37,7 @@ class NoAcceptSets:
             return
         with contextlib.suppress(OSError):
             for address in added & configuration.no_accept_addresses():
-                no_accept_rules.drop_at_once(self._nftables(), configuration.global_defs.firewall, address)
+                no_accept_rules.drop_at_once(self._nftables, configuration.global_defs.firewall, address)
 
     def renew(self, engine: VrrpEngine, now: float) -> None:
         """Keep dropping the packets of the ``no_accept`` VIPs that this node has."""
@@ -50,9 +50,8 @@ class NoAcceptSets:
         holders = (router for router in engine.routers.values() if engine.virtual_routers.has_addresses(router))
         if addresses and (held := addresses & addresses_of(holders)):
             with contextlib.suppress(OSError):
-                no_accept_rules.keep_dropping(self._nftables(), configuration.global_defs.firewall, held)
+                no_accept_rules.keep_dropping(self._nftables, configuration.global_defs.firewall, held)
 
+    @cached_property
     def _nftables(self) -> NetlinkSocket:
-        if self._socket is None:
-            self._socket = NetlinkSocket(NETFILTER)
-        return self._socket
+        return NetlinkSocket(NETFILTER)  # stays open, because closing it waits for the kernel

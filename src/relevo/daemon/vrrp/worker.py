@@ -45,9 +45,9 @@ from relevo.fsm.tracebacks import describe_exception
 from relevo.host import libc
 from relevo.host.files.secret_files import Key
 from relevo.host.network import original_settings
-from relevo.host.network.interfaces import drain
 from relevo.host.network.link_settings import LinkSettings
 from relevo.host.network.neighbour_table import NeighbourTable
+from relevo.host.network.netlink import drain
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_socket import BfdSockets
 from relevo.host.sockets.garp_sender import GarpSender

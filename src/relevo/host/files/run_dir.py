@@ -189,8 +189,8 @@ def _has_socket(directory: Path) -> bool:
     return os.path.exists(directory / SOCKET_NAME)
 
 
-def user_name(uid: int) -> str:
+def user_name(uid: int, without_account: str = "") -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
-        return f"user {uid}"
+        return without_account or f"user {uid}"

@@ -107,15 +107,3 @@ def watch_routes(monitor: socket.socket) -> None:
     attach_filter(monitor, accept_routes_of(PROTOCOL))  # before joining the groups, so that no other routes are queued
     for group in _ROUTE_GROUPS:
         monitor.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
-
-
-def drain(monitor: socket.socket) -> None:
-    """Discard all pending messages of a monitor."""
-    while True:
-        try:
-            if not monitor.recv(65_536):
-                return
-        except BlockingIOError:
-            return
-        except OSError:
-            continue  # ENOBUFS: lost messages do not matter

@@ -182,6 +182,18 @@ def commit_nftables(changes: Sequence[nftables_changes.Change]) -> None:
         sock.exchange(batch, sequence)
 
 
+def drain(monitor: socket.socket) -> None:
+    """Discard all pending messages of a non-blocking socket that has joined multicast groups."""
+    while True:
+        try:
+            if not monitor.recv(65_536):
+                return
+        except BlockingIOError:
+            return
+        except OSError:
+            continue  # ENOBUFS: lost messages do not matter
+
+
 def route_socket() -> NetlinkSocket:
     """Return a socket for links, addresses and routes; ``HostError`` if it cannot be created."""
     try:
@@ -225,30 +237,24 @@ class GenericNetlink:
         """
         self._socket.set_timeout(timeout_s)
         try:
-            replies = self._exchange(command, body, netlink.ACK)
+            replies = self._socket.request(self._encode, command, body, netlink.ACK)
         finally:
             self._socket.set_timeout(TIMEOUT_S)
         return _attributes(replies[-1]) if replies else None
 
     def dump(self, command: int, body: bytes = b"") -> list[memoryview]:
         """Send a dump request; return the attributes of each item."""
-        return [_attributes(message) for message in self._exchange(command, body, netlink.DUMP)]
+        return [_attributes(message) for message in self._socket.request(self._encode, command, body, netlink.DUMP)]
 
     def change(self, changes: Sequence[tuple[int, bytes]]) -> list[int]:
         """Send changes, in order; return the error number of each, 0 for success."""
         errors: list[int] = []
         for batch in _batches(changes):
-            errors += self._change(batch)
+            errors += self._socket.change(lambda number, flags, change: self._encode(number, *change, flags), batch)
         return errors
 
     def close(self) -> None:
         self._socket.close()
-
-    def _change(self, batch: Sequence[tuple[int, bytes]]) -> list[int]:
-        return self._socket.change(lambda number, flags, change: self._encode(number, *change, flags), batch)
-
-    def _exchange(self, command: int, body: bytes, flags: int) -> list[netlink.Message]:
-        return self._socket.request(self._encode, command, body, flags)
 
     def _encode(self, number: int, command: int, body: bytes, flags: int) -> bytes:
         return netlink.request(self._family, flags, number, command, self._version, body)

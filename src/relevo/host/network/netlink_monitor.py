@@ -11,6 +11,8 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
+from relevo.host.network.netlink import drain
+
 DEBOUNCE_S: Final = 0.02
 """Seconds between the first message of a burst and the callback."""
 
@@ -47,8 +49,7 @@ class NetlinkMonitor:
     def _finish_debounce(self) -> None:
         if self._loop is None or self._socket is None:
             return
-        while _discard_message(self._socket):
-            pass
+        drain(self._socket)
         self._loop.add_reader(self._socket, self._start_debounce)
         self._changed()  # last, so that any later change starts a new delay and is not missed
 
@@ -59,13 +60,3 @@ class NetlinkMonitor:
                 self._loop.remove_reader(self._socket)
             self._socket.close()
         self._loop = self._socket = None
-
-
-def _discard_message(sock: socket.socket) -> bool:
-    """Discard one message or overrun error; return False when none is left."""
-    try:
-        return bool(sock.recv(1 << 16))
-    except BlockingIOError:
-        return False
-    except OSError:
-        return True

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-import pwd
 from pathlib import Path
 from typing import Final
+
+from relevo.host.files.run_dir import user_name
 
 LOGIN_UID_FILE: Final = Path("/proc/self/loginuid")
 UNSET_LOGIN_UID: Final = 0xFFFFFFFF
@@ -23,7 +24,4 @@ def calling_user() -> str:
         return name
     if user == UNSET_LOGIN_UID:
         user = os.getuid()
-    try:
-        return pwd.getpwuid(user).pw_name
-    except KeyError:
-        return f"uid {user}"
+    return user_name(user, f"uid {user}")

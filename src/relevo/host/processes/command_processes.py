@@ -35,20 +35,27 @@ class IndependentProcess:
         self._process.terminate()
 
     async def wait(self) -> int:
+        if self._process.poll() is None:  # after it has been reaped, its PID may belong to another process
+            await wait_on_pidfd(self.pid)
         while (status := self._process.poll()) is None:
-            try:
-                descriptor = libc.pidfd_open(self.pid)
-            except OSError:
-                await asyncio.sleep(POLL_INTERVAL_S)
-                continue
-            loop, exited = asyncio.get_running_loop(), asyncio.Event()
-            loop.add_reader(descriptor, exited.set)
-            try:
-                await exited.wait()
-            finally:
-                loop.remove_reader(descriptor)
-                os.close(descriptor)
+            await asyncio.sleep(POLL_INTERVAL_S)
         return status
+
+
+async def wait_on_pidfd(pid: int) -> None:
+    """Wait for a process to exit. Without a pidfd, this returns at once, and the caller must poll."""
+    try:
+        descriptor = libc.pidfd_open(pid)
+    except OSError:  # the kernel is older than 5.3, a container forbids the call, or no descriptor is free
+        return
+    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    try:
+        with contextlib.suppress(OSError):  # the loop cannot watch another descriptor
+            loop.add_reader(descriptor, exited.set)
+            await exited.wait()
+    finally:
+        loop.remove_reader(descriptor)
+        os.close(descriptor)
 
 
 class ProcessTree:

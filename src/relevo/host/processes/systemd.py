@@ -1,11 +1,10 @@
-"""The service manager's notification socket (sd_notify(3)) and private directories, when there is one."""
+"""The service manager's notification socket (sd_notify(3)), when there is one."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import socket
-from pathlib import Path
 
 
 def notify(state: str) -> None:
@@ -27,15 +26,3 @@ def feed_watchdog() -> None:
     if timeout_us.isdecimal() and int(timeout_us) and os.environ.get("WATCHDOG_PID") in (None, str(os.getpid())):
         notify("WATCHDOG=1")
         asyncio.get_running_loop().call_later(int(timeout_us) / 3e6, feed_watchdog)
-
-
-def is_in_private_tmp(directory: Path) -> bool:
-    """Whether a directory is in the /tmp or /var/tmp that ``PrivateTmp=yes`` mounts for this service alone (systemd.exec(5))."""
-    try:
-        mounts = [line.split() for line in os.fsdecode(Path("/proc/self/mountinfo").read_bytes()).split("\n") if line]
-    except OSError:
-        return False
-    resolved = Path(os.path.realpath(directory))
-    # The last match is the visible mount: the unit may bind one of the host's directories below its /tmp.
-    roots = [root for _, _, _, root, mount_point, *_ in mounts if resolved.is_relative_to(mount_point)]
-    return bool(roots) and "/systemd-private-" in roots[-1]

@@ -64,6 +64,7 @@ _PACKET_TYPE: Final = _ANCILLARY + 4
 _ETHERTYPE: Final = _ANCILLARY + 0
 """Loading this yields the type of the frame (SKF_AD_PROTOCOL)."""
 _IPV4: Final = 0x0800
+_ADVERT_PROTOCOLS: Final = (socket.IPPROTO_AH, vrrp.PROTOCOL)
 _OUTGOING: Final = 4
 """PACKET_OUTGOING: a packet socket also receives the packets that this host sends."""
 
@@ -167,13 +168,7 @@ def accept_advertisements(addresses: Sequence[str]) -> list[Instruction]:
 
 def accept_adverts(*, ipv6: bool) -> list[Instruction]:
     """Return a filter for a packet socket of that IP version that passes VRRP and AH."""
-    return [
-        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV6 if ipv6 else _PROTOCOL_IN_IPV4),
-        Instruction(_JUMP_EQUAL, 2, 0, vrrp.PROTOCOL),
-        Instruction(_JUMP_EQUAL, 1, 0, socket.IPPROTO_AH),
-        _REJECT,
-        _ACCEPT,
-    ]
+    return [*_require_any(_LOAD_BYTE, (_PROTOCOL_IN_IPV6 if ipv6 else _PROTOCOL_IN_IPV4,), _ADVERT_PROTOCOLS), _ACCEPT]
 
 
 def accept_owners(addresses: Sequence[str], shared: Sequence[str]) -> list[Instruction]:
@@ -184,10 +179,8 @@ def accept_owners(addresses: Sequence[str], shared: Sequence[str]) -> list[Instr
     """
     too_many = len(addresses) + len(shared) > MAX_ADDRESSES
     return [
-        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV4),  # first, and by the fast plain load: this sees every packet
-        Instruction(_JUMP_EQUAL, 2, 0, vrrp.PROTOCOL),
-        Instruction(_JUMP_EQUAL, 1, 0, socket.IPPROTO_AH),
-        _REJECT,
+        # First, and by the fast plain load: this sees every packet.
+        *_require_any(_LOAD_BYTE, (_PROTOCOL_IN_IPV4,), _ADVERT_PROTOCOLS),
         *_require(_LOAD_WORD, _ETHERTYPE, _IPV4),
         *_reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING),
         *_require(_LOAD_BYTE, _TTL_IN_IPV4, vrrp.TTL),

@@ -61,7 +61,38 @@ def open_socket(spec: SocketSpec) -> RawVrrpSocket | UdpVrrpSocket:
     return RawVrrpSocket(spec, spec.link)
 
 
-class RawVrrpSocket:
+class Receiver:
+    """A socket on which adverts arrive."""
+
+    _socket: socket.socket
+    _receive: Callable[[socket.socket], ReceivedPacket]
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def receive(self) -> ReceivedPacket | None:
+        """Return one packet, ``None`` if none is pending."""
+        try:
+            return self._receive(self._socket)
+        except OSError:
+            return None
+
+    def limit(self, senders: Sequence[str] | None) -> str:
+        """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
+        try:
+            self._attach_filter(senders)
+        except OSError as error:
+            return error.strerror or str(error)
+        return ""
+
+    def _attach_filter(self, senders: Sequence[str] | None) -> None:
+        limit_senders(self._socket, senders, SAMPLE)
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+class RawVrrpSocket(Receiver):
     """Protocol 112, or AH, on the link of ``spec``; needs CAP_NET_RAW. Without a group, adverts are unicast."""
 
     def __init__(self, spec: SocketSpec, link: Link) -> None:
@@ -69,14 +100,14 @@ class RawVrrpSocket:
         self._receive = _receive_function(spec)
         # Two sockets: the sender is bound to ``spec.source``, and such a socket receives no multicast (raw_v4_match() in
         # net/ipv4/raw.c). With a macvlan, adverts also leave and arrive on different links.
-        self._receiver = _raw_socket(spec, link)
+        self._socket = _raw_socket(spec, link)
         sending_link = spec.sender or link
         self._sending_index = sending_link.index
         self._sender = _raw_socket(spec, sending_link)
         try:
             prepare_receiver = _prepare_receiver6 if self._ipv6 else _prepare_receiver4
-            prepare_receiver(spec, link, self._receiver)
-            enlarge_buffer(self._receiver, socket.SO_RCVBUF, RECEIVE_QUEUE_BYTES)
+            prepare_receiver(spec, link, self._socket)
+            enlarge_buffer(self._socket, socket.SO_RCVBUF, RECEIVE_QUEUE_BYTES)
             prepare_sender = _prepare_sender6 if self._ipv6 else _prepare_sender4
             prepare_sender(spec, self._sender)
             mark_as_network_control(self._sender)
@@ -91,9 +122,6 @@ class RawVrrpSocket:
         """Return a socket address. Raw sockets have no port; a link-local IPv6 address needs the index of its link."""
         return (address, 0, 0, self._sending_index) if self._ipv6 else (address, 0)
 
-    def fileno(self) -> int:
-        return self._receiver.fileno()
-
     def send(self, packet: bytes, destination: str) -> str:
         """Send one packet; return an empty string or the error."""
         try:
@@ -102,23 +130,12 @@ class RawVrrpSocket:
             return error.strerror or str(error)
         return ""
 
-    def receive(self) -> ReceivedPacket | None:
-        """Return one packet, ``None`` if none is pending."""
-        try:
-            return self._receive(self._receiver)
-        except OSError:
-            return None
-
-    def limit(self, senders: Sequence[str] | None) -> str:
-        """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
-        return _limit(self._receiver, senders)
-
     def close(self) -> None:
-        self._receiver.close()
+        self._socket.close()
         self._sender.close()
 
 
-class MacvlanReceiver:
+class MacvlanReceiver(Receiver):
     """Receives the adverts that a private macvlan diverts from its base: multicast frames from its own MAC address.
 
     See ``macvlan_handle_frame`` in drivers/net/macvlan.c. All other multicast frames reach both links, so the filter drops them.
@@ -150,33 +167,18 @@ class MacvlanReceiver:
         with contextlib.suppress(OSError):  # the link does not exist, so it diverts nothing
             self._socket.bind((self.macvlan.name, _ETHERTYPE_IPV6 if self._ipv6 else _ETHERTYPE_IPV4))
 
-    def fileno(self) -> int:
-        return self._socket.fileno()
-
-    def receive(self) -> ReceivedPacket | None:
-        try:
-            return self._receive(self._socket)
-        except OSError:
-            return None
-
-    def limit(self, senders: Sequence[str] | None) -> str:
+    def _attach_filter(self, senders: Sequence[str] | None) -> None:
         protocol = ah.PROTOCOL if self._spec.ah else PROTOCOL
-        try:
-            attach_filter(self._socket, accept_adverts_from_mac(self.mac_address, self._spec.group, protocol, senders, SAMPLE))
-        except OSError as error:
-            return error.strerror or str(error)
-        return ""
-
-    def close(self) -> None:
-        self._socket.close()
+        attach_filter(self._socket, accept_adverts_from_mac(self.mac_address, self._spec.group, protocol, senders, SAMPLE))
 
 
-class UdpVrrpSocket:
+class UdpVrrpSocket(Receiver):
     """Adverts over UDP unicast, for networks that drop protocol 112; shared by the routers with the same ``source``."""
 
     def __init__(self, source: str, port: int) -> None:
         self.source = source
         self._port = port
+        self._receive = self._receive_datagram
         try:
             with opening_udp(source) as sock:
                 mark_as_network_control(sock)
@@ -185,9 +187,6 @@ class UdpVrrpSocket:
             raise HostError(f"cannot bind UDP {self.source}:{self._port} for VRRP: {error.strerror}") from error
         self._socket = sock
 
-    def fileno(self) -> int:
-        return self._socket.fileno()
-
     def send(self, packet: bytes, destination: str) -> str:
         try:
             self._socket.sendto(packet, (destination, self._port))
@@ -195,18 +194,9 @@ class UdpVrrpSocket:
             return error.strerror or str(error)
         return ""
 
-    def receive(self) -> ReceivedPacket | None:
-        try:
-            data, (source, *_) = self._socket.recvfrom(MAX_PACKET)
-        except OSError:
-            return None
+    def _receive_datagram(self, sock: socket.socket) -> ReceivedPacket:
+        data, (source, *_) = sock.recvfrom(MAX_PACKET)
         return ReceivedPacket(data, Envelope(source, self.source))
-
-    def limit(self, senders: Sequence[str] | None) -> str:
-        return _limit(self._socket, senders)
-
-    def close(self) -> None:
-        self._socket.close()
 
 
 def _prepare_receiver4(spec: SocketSpec, link: Link, receiver: socket.socket) -> None:
@@ -292,14 +282,6 @@ def _receive_packet6(sock: socket.socket) -> ReceivedPacket:
         return ReceivedPacket(data, None)
     source, destination = (socket.inet_ntop(socket.AF_INET6, address) for address in addresses)
     return ReceivedPacket(payload, Envelope(source, destination, hop_limit))
-
-
-def _limit(sock: socket.socket, senders: Sequence[str] | None) -> str:
-    try:
-        limit_senders(sock, senders, SAMPLE)
-    except OSError as error:
-        return error.strerror or str(error)
-    return ""
 
 
 def _raw_socket(spec: SocketSpec, link: Link) -> socket.socket:

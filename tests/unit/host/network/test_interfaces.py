@@ -9,8 +9,8 @@ from contextlib import closing
 
 import pytest
 
-from relevo.host.network.interfaces import Interfaces, change_monitor, drain, watch_routes
-from relevo.host.network.netlink import ROUTE
+from relevo.host.network.interfaces import Interfaces, change_monitor, watch_routes
+from relevo.host.network.netlink import ROUTE, drain
 from relevo.host.network.netlink_monitor import DEBOUNCE_S, NetlinkMonitor
 from relevo.model.routes import PROTOCOL
 from tests.conftest import shell

@@ -22,6 +22,6 @@ def test_unresolvable_name_returns_resolver_error(name: str) -> None:
 
 def test_hanging_lookup_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: released.wait(60))
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: released.wait(60) and [(0, 0, 0, "slow.example", ())])
     assert resolution_error("slow.example", 0.01) == "timed out after 0.01 s"
     released.set()
