@@ -130,7 +130,7 @@ class Dispatcher:
 
     def vrrp_process_lost(self) -> None:
         """The supervisor has removed the VIPs, so a service that recovers must not cause a call for MASTER."""
-        self._targets = dict.fromkeys(self._targets, "FAULT")
+        self._targets = dict.fromkeys(self._targets, VrrpState.FAULT)
 
     def repeat_states(self) -> None:
         """After a reload, write the states of all instances and groups to the FIFOs again, if configured."""
@@ -174,17 +174,15 @@ class Dispatcher:
         """Notify failures and recoveries. As in VRRP, FAULT leads to BACKUP first, and groups follow their members."""
         if not changed:
             return
-        for state in ("BACKUP", "MASTER"):  # both become FAULT after a failure
+        for state in (VrrpState.BACKUP, VrrpState.MASTER):  # both become FAULT after a failure
+            targets = (state, VrrpState.MASTER)
             for instance in self._configuration.vrrp_instances:
                 name = instance.name
-                if Subject(SubjectKind.INSTANCE, name) in changed and self._targets.get((INSTANCE, name)) in (
-                    state,
-                    VrrpState.MASTER,
-                ):
+                if Subject(SubjectKind.INSTANCE, name) in changed and self._targets.get((INSTANCE, name)) in targets:
                     self._notify_instance(name, state, self._faults.priority(instance))
             for group in self._configuration.sync_groups:
                 name = group.name
-                if Subject(SubjectKind.GROUP, name) in changed and self._targets.get((GROUP, name)) in (state, VrrpState.MASTER):
+                if Subject(SubjectKind.GROUP, name) in changed and self._targets.get((GROUP, name)) in targets:
                     self._notify_group(name, state)
 
     def _notify_instance(self, name: str, state: str, priority: int) -> None:
@@ -243,7 +241,7 @@ class Dispatcher:
         self._fifos.write_vrrp(kind, name, state, priority)
         subject = str(Subject(SubjectKind.INSTANCE if kind == INSTANCE else SubjectKind.GROUP, name))
         self._notifier.begin_state(subject)
-        self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state], urgent=True)
+        self._notifier.run(subject, notify.deleted if state == EventState.DELETED else scripts[state], urgent=True)
         self._notifier.run(subject, notify.any, kind, name, state, str(priority), urgent=True)
 
     # -- real and virtual servers ------------------------------------------------------------------------------
@@ -392,12 +390,12 @@ def _update(states: dict[tuple[str, str], str], key: tuple[str, str], state: str
 
 
 def _with_failed_service(state: str) -> str:
-    return "FAULT" if state in (VrrpState.MASTER, VrrpState.BACKUP) else state
+    return VrrpState.FAULT if state in (VrrpState.MASTER, VrrpState.BACKUP) else state
 
 
 def _reported_state(instance: VrrpInstance, state: str) -> str:
     """Return the state for scripts and alerts. Without ``notify_deleted``, a deletion is a FAULT, as in keepalived."""
-    return "FAULT" if state == "DELETED" and not instance.notify_deleted else state
+    return VrrpState.FAULT if state == EventState.DELETED and not instance.notify_deleted else state
 
 
 def _subjects_of(configuration: Configuration) -> Iterator[Subject]:

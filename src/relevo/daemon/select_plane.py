@@ -96,7 +96,7 @@ async def firewall_loss(configuration: Configuration) -> str:
     settings = configuration.global_defs
     if settings.plane != "auto" or not Ruleset().has_input_rules(own_table=settings.firewall.table):
         return ""
-    error = await load_in_child(_load_netfilter_program)
+    error = await run_in_child(_load_netfilter_program, "loading")
     return f"it would bypass the host's firewall: {error}" if error else ""
 
 
@@ -108,12 +108,7 @@ def _load_netfilter_program() -> None:
 
 async def try_load(plane: Plane, owner: tuple[int, int]) -> str:
     """Prepare a data plane in a child process, for ``owner`` to adopt. Return why the system rejects it, or an empty string."""
-    return await load_in_child(partial(plane.prepare, owner))
-
-
-async def load_in_child(load: Callable[[], None]) -> str:
-    """Run a function that loads a data plane in a child process. Return its ``PlaneError``, or an empty string."""
-    return await run_in_child(load, "loading")
+    return await run_in_child(partial(plane.prepare, owner), "loading")
 
 
 async def run_in_child(work: Callable[[], None], activity: str) -> str:

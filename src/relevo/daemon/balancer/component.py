@@ -33,7 +33,7 @@ from relevo.daemon.clock import is_set_within
 from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.ipc_messages import DryRun, Reload, ReloadSteps
-from relevo.daemon.select_plane import load_in_child, try_load
+from relevo.daemon.select_plane import run_in_child, try_load
 from relevo.daemon.send_resets import ResetSender
 from relevo.daemon.server_overrides import ServerOverrides
 from relevo.daemon.trackers import TrackersComponent
@@ -114,7 +114,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._check_files = LoadedCheckFiles()
         self._diagnostics = Diagnostics(daemon)
         self._resets = ResetSender(self.report, self.list_connections)
-        self._handover_resets = HandoverResets(self.call, self._resets, self.report)
+        self._handover_resets = HandoverResets(daemon, self.call, self._resets, self.report)
         self._access_files = asyncio.Lock()
         self._resize: asyncio.Task[None] | None = None
         self._repair = plane_repair.PlaneRepair()
@@ -246,8 +246,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
     def _follow_instance(self, change: InstanceChanged) -> None:
         if self._follows_vrrp_roles():
             self.send(MasterInstances(frozenset(self.daemon.find(VrrpComponent).masters)))
-        if self.process is not None and (request := self._handover_resets.request_for(change, self.daemon.configuration)):
-            self.daemon.start_task(self._handover_resets.reset(change.name, request), "resets after a handover")
+        if self.process is not None:
+            self._handover_resets.follow(change)
 
     def _follows_vrrp_roles(self) -> bool:
         """During a stop, only the handover needs the new role. keepalived starts no backup sync daemon then."""
@@ -273,8 +273,17 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             case ipc_messages.ReconcileResult(error=error):
                 self._record_reconciliation(error)
                 self.daemon.broadcast(message)
-            case QuorumChanged() | WriterChanged() | RememberWriters():
-                self._record_pool(message)
+            case RememberWriters(memory=memory):
+                self._writer_store.update(memory)
+            case WriterChanged(service=service, writer=writer):
+                self._writers[service] = writer
+                self.daemon.broadcast(message)
+            case QuorumChanged(service=service, up=True):
+                self._with_quorum.add(service)
+                self.daemon.broadcast(message)
+            case QuorumChanged(service=service):
+                self._with_quorum.discard(service)
+                self.daemon.broadcast(message)
             case Drained():
                 self._drained.set()
             case ipc_messages.SyncChanged(in_sync=in_sync):
@@ -352,24 +361,12 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
     async def _prepare_resize(self, sizes: Mapping[str, int]) -> None:
         name = self.daemon.plane.name
         plane = registry.make(name, self.daemon.options.runtime, self.daemon.configuration)
-        error = await load_in_child(partial(plane.prepare_resize, sizes, sandbox.identity(ROLES[name])))
+        error = await run_in_child(partial(plane.prepare_resize, sizes, sandbox.identity(ROLES[name])), "loading")
         self.send(ipc_messages.ResizePrepared(error))
 
     def _cancel_resize(self) -> None:
         if self._resize is not None:
             self._resize.cancel()
-
-    def _record_pool(self, change: QuorumChanged | WriterChanged | RememberWriters) -> None:
-        if isinstance(change, RememberWriters):
-            self._writer_store.update(change.memory)
-            return
-        if isinstance(change, WriterChanged):
-            self._writers[change.service] = change.writer
-        elif change.up:
-            self._with_quorum.add(change.service)
-        else:
-            self._with_quorum.discard(change.service)
-        self.daemon.broadcast(change)
 
     def on_death(self) -> None:
         """Cancel the dead worker's commands. Without a worker, this node's connections are not in sync."""

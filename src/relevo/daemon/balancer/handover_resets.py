@@ -14,11 +14,10 @@ from typing import Final
 
 from relevo.api.schema import LONG_TIMEOUT_S
 from relevo.daemon.balancer.ipc_messages import ListUntransferable, PlaneResponse
-from relevo.daemon.clock import is_set_within
+from relevo.daemon.component import Daemon
 from relevo.daemon.send_resets import ResetSender
 from relevo.errors import ControlError
 from relevo.fsm.reporting import Incident, Reporter
-from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import InstanceChanged
@@ -27,38 +26,37 @@ STOP_WAIT_S: Final = 3.0
 """The longest time by which the resets delay a stop. It covers the wait for the new master, and two probes."""
 
 
+Call = Callable[[ListUntransferable, float], Awaitable[PlaneResponse]]
+
+
 class HandoverResets:
     """``call`` sends a request to the balancer process."""
 
-    def __init__(
-        self, call: Callable[[ListUntransferable, float], Awaitable[PlaneResponse]], sender: ResetSender, report: Reporter
-    ) -> None:
+    def __init__(self, daemon: Daemon, call: Call, sender: ResetSender, report: Reporter) -> None:
         self.masters: set[str] = set()
+        self._daemon = daemon
         self._call = call
         self._sender = sender
         self._report = report
-        self._running = 0
-        self._is_idle = asyncio.Event()
-        self._is_idle.set()
+        self._tasks: set[asyncio.Task[None]] = set()
 
-    def request_for(self, change: InstanceChanged, configuration: Configuration) -> ListUntransferable | None:
-        """Record a change of state. If it ends connections, return the request that the caller must pass to ``reset``."""
+    def follow(self, change: InstanceChanged) -> None:
+        """Record a change of state, and reset the connections that it ends."""
         if change.state == VrrpState.MASTER:
             self.masters.add(change.name)
-            return None
-        was_master = change.name in self.masters
+            return
+        was_master, configuration = change.name in self.masters, self._daemon.configuration
         self.masters.discard(change.name)
         if not was_master or configuration.global_defs.lvs_sync_daemon is None:
-            return None
-        for instance in configuration.vrrp_instances:
-            if instance.name == change.name:
-                self._running += 1
-                self._is_idle.clear()
-                vips = frozenset(vip.address for vip in instance.all_addresses)
-                return ListUntransferable(vips, has_new_master=change.state == VrrpState.BACKUP)
-        return None
+            return
+        if instance := next((each for each in configuration.vrrp_instances if each.name == change.name), None):
+            vips = frozenset(vip.address for vip in instance.all_addresses)
+            request = ListUntransferable(vips, has_new_master=change.state == VrrpState.BACKUP)
+            task = self._daemon.start_task(self._reset(change.name, request), "resets after a handover")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
-    async def reset(self, instance: str, request: ListUntransferable) -> None:
+    async def _reset(self, instance: str, request: ListUntransferable) -> None:
         try:
             connections = (await self._call(request, LONG_TIMEOUT_S)).ended
             if connections and instance not in self.masters:  # the VIPs may have returned meanwhile
@@ -66,13 +64,11 @@ class HandoverResets:
         except ControlError as error:
             text = f"cannot list the connections that cannot move to the new master: {error}"
             self._report(Incident(text, kind=IncidentKind.CONTINUED))
-        finally:
-            self._running -= 1
-            if not self._running:
-                self._is_idle.set()
 
     async def finish(self) -> None:
         """Call this before the data plane stops, because it translates the resets of local servers."""
-        if not await is_set_within(self._is_idle, STOP_WAIT_S):
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=STOP_WAIT_S)
+        if self._tasks:
             text = f"the resets of connections that cannot move to the new master were not confirmed within {STOP_WAIT_S:g} s"
             self._report(Incident(text, kind=IncidentKind.AT_STOP))

@@ -139,8 +139,7 @@ class BgpComponent(WorkerComponent[ToWorker]):
             self.send(AnnounceRoutes(self._routes()))
 
     def _change(self, message: RouteChanged) -> None:
-        routes = (announcement.route for announcement in self._declared.announcements)
-        declared = next((route for route in routes if route.prefix == message.prefix), None)
+        declared = next((route for route in self._declared.routes if route.prefix == message.prefix), None)
         if declared is None or message.route not in (None, declared, declared.with_graceful_shutdown()):
             return  # stale, or from a compromised balancer: routes are inserted into commands for BIRD and FRR
         was_announced = message.prefix in self._route_states and self._route_states[message.prefix].is_announced
@@ -187,7 +186,7 @@ class BgpComponent(WorkerComponent[ToWorker]):
         )
 
     def _prefixes(self) -> list[str]:
-        return [announcement.route.prefix for announcement in self._declared.announcements]
+        return [route.prefix for route in self._declared.routes]
 
     def _routes(self) -> tuple[BgpRoute, ...]:
         """Return the routes to announce: none while the next-hop interface is down."""

@@ -94,11 +94,11 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
         blocking = blocking_error(compiled, strict=job.strict)
         for diagnostic in check_script_users(compiled.configuration, unprivileged_user) if unprivileged_user else ():
             diagnostic.add_to(compiled.diagnostics, positions, job.file)
-        loaded = _as_load_result(compiled, blocking, sandbox_errors)
+        loaded = _as_load_result(compiled, blocking)
         if job.check_host and not loaded.blocking:
             first_mistake = add_diagnostics(compiled, positions, job.file, reader.inspect)
             failures = _validation_failures(compiled.diagnostics.items[:first_mistake])
-            loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)), failures=failures)
+            loaded = replace(loaded, failures=failures)
             empty_files = map(encodable, reader.empty_files())
             mistakes = (
                 *mistakes_of(compiled),
@@ -108,9 +108,9 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
                 loaded = replace(loaded, mistakes=mistakes, outline=outline_of(compiled, list(reader.included_texts())))
         elif not loaded.blocking:  # a start does not wait for the host checks
             add_likely_mistakes(compiled, positions, job.file, compiled.configuration.global_defs.plane)
-            loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)))
         empty = [encodable(f"{path}: note: the included file is empty") for path in reader.empty_files()]
-        loaded = replace(loaded, diagnostics=(*loaded.diagnostics, *empty), rendered=(*loaded.rendered, *empty))
+        diagnostics = (*sandbox_errors, *_log_lines(compiled), *empty)
+        loaded = replace(loaded, diagnostics=diagnostics, rendered=(*sandbox_errors, *loaded.rendered, *empty))
         if compiled.configuration.global_defs.reload.save_directory:
             loaded.texts.expanded.extend(compiled.expanded_text().split("\n"))
         loaded.texts.files.extend([SourceFile(decode_lossless(os.fsencode(job.file)), main.text), *reader.included_texts()])
@@ -178,7 +178,7 @@ def _denied_include(files: list[SourceFile]) -> str:
     return next((f"the daemon's user may not read {path}, which is included" for path in denied), "")
 
 
-def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]) -> LoadResult:
+def _as_load_result(compiled: Compiled, blocking: str) -> LoadResult:
     from relevo.config import Severity, exit_status, render
     from relevo.daemon.config.compile_file import include_failed
 
@@ -189,8 +189,7 @@ def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]
     more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
     return LoadResult(
         configuration=compiled.configuration,
-        diagnostics=(*sandbox_errors, *_log_lines(compiled)),
-        rendered=(*sandbox_errors, *(encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics)),
+        rendered=tuple(encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics),
         blocking=encodable(blocking),
         include_failed=include_failed(compiled),
         status=exit_status(compiled.diagnostics),

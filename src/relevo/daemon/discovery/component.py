@@ -69,7 +69,9 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._declared = Configuration()  # as in the file, without discovered servers
-        self._servers = daemon.state.load(StateName.DISCOVERED, _decode_servers, _intact_services) or {}
+        self._servers = (
+            daemon.state.load(StateName.DISCOVERED, msgspec.json.Decoder(StoredServers).decode, _intact_services) or {}
+        )
         self._discovered = DiscoveredServers(self._servers)
         self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
         self._with_host_names: set[Source] = set()  # the commands whose output has ever had a host name
@@ -228,10 +230,6 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
             else:
                 self.handle_message(SourceResult.of(source, answer))
             await asyncio.sleep(poll_interval(source))
-
-
-def _decode_servers(content: bytes) -> StoredServers:
-    return msgspec.json.decode(content, type=StoredServers)
 
 
 def _intact_services(content: bytes) -> StoredServers:

@@ -19,7 +19,7 @@ from relevo.daemon.host_checks.script_users import check_script_users
 from relevo.errors import HostError
 from relevo.host.files.systemd_unit import UNIT, UNIT_USER, uses_unprivileged_unit
 from relevo.host.processes.script_security import missing_identity
-from relevo.model import Configuration, Endpoint, Protocol, Script
+from relevo.model import Configuration, Endpoint, Protocol
 from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import expand_ranges
 from relevo.model.process import NETWORK_NAMESPACES
@@ -113,25 +113,20 @@ def _check_track_files(configuration: Configuration) -> Iterator[ModelDiagnostic
 def _check_script_privileges(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Only root and the owner of a process may signal it, and only root may start or stop a unit."""
     for tracker in configuration.trackers.scripts if uses_unprivileged_unit() else ():
-        if tracker.script is not None and (command := _signal_test(tracker.script)):
+        text = "" if tracker.script is None else text_of(tracker.script)
+        if found := SIGNAL_TEST.search(text):
             message = (
-                f"vrrp_script '{tracker.name}' uses '{command}', which fails under {UNIT}: the user {UNIT_USER} may not signal "
+                f"vrrp_script '{tracker.name}' uses '{found[1]}', which fails under {UNIT}: the user {UNIT_USER} may not signal "
                 "the processes of other users"
             )
             remedy = "use a health check such as TCP_CHECK, vrrp_track_process or pgrep, or run relevo-keepalived.service"
             yield _warning(message, remedy, "vrrp_script", tracker.name, "script")
-        elif tracker.script is not None and (found := UNIT_COMMAND.search(text_of(tracker.script))):
+        elif found := UNIT_COMMAND.search(text):
             message = (
                 f"vrrp_script '{tracker.name}' uses '{found[1]}', which fails under {UNIT}: the user {UNIT_USER} may not do that"
             )
             remedy = "let systemd restart the service (Restart=always), or run relevo-keepalived.service"
             yield _warning(message, remedy, "vrrp_script", tracker.name, "script")
-
-
-def _signal_test(script: Script) -> str:
-    """Return the signal test in a command line, or in the text of the script that it runs."""
-    found = SIGNAL_TEST.search(text_of(script))
-    return found[1] if found else ""
 
 
 def _check_firewall(configuration: Configuration) -> Iterator[ModelDiagnostic]:

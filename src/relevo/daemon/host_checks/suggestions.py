@@ -124,7 +124,7 @@ def _one_arm_nat(configuration: Configuration) -> Iterator[Suggestion]:
 def _lost_connections(configuration: Configuration, plane: str) -> Iterator[Suggestion]:
     """Yield each reason why a planned failover, a stop, a preemption or the end of a partition loses connections."""
     instances, services = configuration.vrrp_instances, configuration.virtual_servers
-    if not instances or not services:
+    if not instances:
         return
     served = {key.endpoint.address for service in services for key in service.keys}
     serving = (instance for instance in instances if any(virtual.address in served for virtual in instance.addresses))

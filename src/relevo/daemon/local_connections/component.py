@@ -25,6 +25,7 @@ from relevo.model.cluster_commands import ShareConnections, SharingRefusal
 from relevo.model.local_connections import LocalConnection, ResetScope
 from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import AttachmentChanged
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.local_connections.connection_table import ConnectionTable
 from relevo.node.local_connections.replication import ReceivedRecords
 from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, VipsHandedOver
@@ -61,7 +62,7 @@ class LocalConnections(Component):
                 self._follow_addresses(addresses)
             case VipsHandedOver(name=name):
                 self._released.handed_over.add(name)
-            case InstanceChanged(name=name, state="MASTER"):
+            case InstanceChanged(name=name, state=VrrpState.MASTER):
                 self._released.handed_over.discard(name)
             case AttachmentChanged(routed_here=routed_here):
                 self._routed_here = routed_here

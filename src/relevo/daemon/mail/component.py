@@ -16,6 +16,7 @@ from relevo.daemon.mail.pending_alerts import PendingAlerts
 from relevo.daemon.worker_component import WorkerGivenUp
 from relevo.model import Configuration
 from relevo.model.plane_name import PlaneName
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.vrrp.effects import InstanceChanged
 
@@ -61,7 +62,7 @@ class AlertsComponent(Component):
                 self.dispatcher.shutdown(services)
             case WorkerGivenUp(name="vrrp"):
                 self.dispatcher.vrrp_process_lost()
-            case ReconcileResult() | InstanceChanged(state="MASTER"):
+            case ReconcileResult() | InstanceChanged(state=VrrpState.MASTER):
                 self._notifier.release()
                 self.dispatcher.receive(event)
             case _:

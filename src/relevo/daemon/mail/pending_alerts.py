@@ -105,7 +105,9 @@ class PendingAlerts:
 
     def recover(self) -> None:
         """Send the alerts that a previous run left in the queue, or in the supervisor's file."""
-        self._unsaved = self._state.load(StateName.UNSAVED_QUEUE, _decode_unsaved, intact_strings) or {}
+        self._unsaved = (
+            self._state.load(StateName.UNSAVED_QUEUE, msgspec.json.Decoder(dict[str, str]).decode, intact_strings) or {}
+        )
         suffixes: set[str] = set()
         with contextlib.suppress(OSError):
             suffixes = {os.path.splitext(name)[1] for name in os.listdir(self._directory)}
@@ -287,10 +289,6 @@ class PendingAlerts:
         # The problem is renewed if the retry fails.
         self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "mail process", text, expires_after_s=2 * RESTART_S))
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
-
-
-def _decode_unsaved(content: bytes) -> dict[str, str]:
-    return msgspec.json.decode(content, type=dict[str, str])
 
 
 def _destinations(mail: Mail) -> frozenset[str]:

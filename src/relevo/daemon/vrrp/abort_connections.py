@@ -24,6 +24,7 @@ from relevo.model.local_connections import ResetScope
 from relevo.model.problem_kinds import IncidentKind
 from relevo.node.vrrp.effects import Effect, InstanceChanged, LocalAddresses, RemoveAddress, VipsHandedOver
 from relevo.node.vrrp.inputs import NetworkState
+from relevo.observe.event_history import EventState
 
 LIMIT_S: Final = 0.05
 """Half of the time after which the process counts as stalled, and enough for about 2,000 connections."""
@@ -71,7 +72,7 @@ class ConnectionAborter:
         for effect in effects:
             if isinstance(effect, RemoveAddress) and effect.address.address in self._scope.instances:
                 removed.add(effect.address.address)
-            elif isinstance(effect, InstanceChanged) and effect.state != "DELETED":
+            elif isinstance(effect, InstanceChanged) and effect.state != EventState.DELETED:
                 changed.add(effect.name)
             elif isinstance(effect, VipsHandedOver):
                 handed_over.add(effect.name)

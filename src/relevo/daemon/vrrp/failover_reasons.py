@@ -116,7 +116,7 @@ class FailoverReasons:
         router_id = self._master_vrids.pop(name, None)
         if reason.kind == ReasonKind.HANDED_OVER and name in self._step_downs:
             return Reason(ReasonKind.HANDED_OVER_TO_BY, (*reason.values, *self._step_downs[name].reason.values))
-        if change.state == "STOP" and self._exit_reason is not None:
+        if change.state == EventState.STOP and self._exit_reason is not None:
             return self._exit_reason
         if router_id is not None:
             reason = self._with_check_result(name, reason)
@@ -202,7 +202,7 @@ class FailoverReasons:
 def _cause_for_peers(state: str, reason: Reason) -> Reason:
     if state == VrrpState.FAULT:
         return Reason(ReasonKind.FAULTED, (reason,))
-    if state == "DELETED":
+    if state == EventState.DELETED:
         return Reason(ReasonKind.REMOVED)
     return cause_of(reason) if reason.kind == ReasonKind.RELEASED_TO else reason
 
