@@ -133,6 +133,13 @@ def outbox(directory: Path, server: Endpoint | None, **mail: object) -> tuple[Ma
     return box, log
 
 
+@contextlib.asynccontextmanager
+async def sending_to(inbox: Inbox, directory: Path, **mail: object) -> AsyncIterator[tuple[MailOutbox, Log]]:
+    """Run a mail server for ``inbox``, and yield an outbox for it."""
+    async with mail_server(inbox) as server:
+        yield outbox(directory, server, **mail)
+
+
 def queue(box: Outbox, alert: Alert, at: float | None = None) -> None:
     """Queue an alert, by default with the current time."""
     box.send([(alert, time.time() if at is None else at)])

@@ -9,10 +9,7 @@ import pytest
 
 from relevo.alerts.dispatch import Dispatcher
 from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, StandbyChanged, WriterChanged
-from relevo.model import (
-    Mail,
-    Script,
-)
+from relevo.model import Mail, Script
 from relevo.model.reason import text_reason
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
@@ -38,15 +35,11 @@ def harness() -> Harness:
 )
 def test_transition_sends_email_and_runs_state_script_then_generic_script(harness: Harness, state: str, subject: str) -> None:
     harness.dispatcher.receive(InstanceChanged("VI_1", state, 150, because("because")))
+    assert harness.box.sent[0].body.endswith("Reason: because")
     expected = [f"i-{state.lower()}", f"i-any INSTANCE VI_1 {state} 150"]
     assert harness.alerts() == ([f"VRRP Instance VI_1 - {subject}"], expected)
     harness.dispatcher.receive(GroupChanged("VG_1", state))
     assert harness.alerts() == ([f"VRRP Group VG_1 - {subject}"], [f"g-{state.lower()}", f"g-any GROUP VG_1 {state} 0"])
-
-
-def test_email_contains_reason(harness: Harness) -> None:
-    harness.dispatcher.receive(InstanceChanged("VI_1", "FAULT", 150, because("eth0 is down")))
-    assert harness.box.sent[0].body.endswith("Reason: eth0 is down")
 
 
 def test_repeated_state_is_not_alerted_again(harness: Harness) -> None:

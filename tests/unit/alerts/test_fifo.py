@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import stat
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from relevo.alerts import fifo
 from relevo.alerts.fifo import Fifos
 from relevo.model import GlobalDefs, Script
+from relevo.model.problem_kinds import Kind
 from relevo.model.process import NotifyFifo, NotifyFifos
 from tests.processes import write_script
 from tests.support.waiting import async_wait_until
 from tests.unit.fake_reporter import FakeReporter
 
 SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
+FAILS = f"{{}} {Kind.FIFO_FAILS.sentence}: "
 
 
 class Harness:
@@ -34,15 +37,11 @@ class Harness:
         self.fifos.configure(GlobalDefs(fifos=NotifyFifos(**declared), **SCRIPT_USER))  # type: ignore[arg-type]
 
 
-def run(work: Callable[[Harness], Coroutine[Any, Any, None]]) -> list[str]:
+@contextlib.asynccontextmanager
+async def open_fifos() -> AsyncIterator[Harness]:
     harness = Harness()
-
-    async def main() -> None:
-        await work(harness)
-        await harness.fifos.close(2.0)
-
-    asyncio.run(main())
-    return harness.lines
+    yield harness
+    await harness.fifos.close(2.0)
 
 
 def read(path: Path) -> str:
@@ -56,10 +55,9 @@ def read(path: Path) -> str:
         os.close(descriptor)
 
 
-def test_each_fifo_gets_its_events_in_order_and_is_removed_on_close(tmp_path: Path) -> None:
+async def test_each_fifo_gets_its_events_in_order_and_is_removed_on_close(tmp_path: Path) -> None:
     pipes = {name: tmp_path / name for name in ("everything", "vrrp", "services")}
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(**{name: NotifyFifo(path=str(path)) for name, path in pipes.items()})
         assert stat.S_IMODE(pipes["vrrp"].stat().st_mode) == 0o600
         harness.fifos.write_vrrp("INSTANCE", "VI 1", "MASTER", 150)
@@ -68,17 +66,15 @@ def test_each_fifo_gets_its_events_in_order_and_is_removed_on_close(tmp_path: Pa
         assert read(pipes["everything"]) == 'INSTANCE "VI 1" MASTER 150\nVS [192.0.2.1]:tcp:80 UP\nGROUP "G" MASTER 0\n'
         assert read(pipes["vrrp"]) == 'INSTANCE "VI 1" MASTER 150\nGROUP "G" MASTER 0\n'
         assert read(pipes["services"]) == "VS [192.0.2.1]:tcp:80 UP\n"
-
-    assert run(work) == []
+    assert harness.lines == []
     assert not any(path.exists() for path in pipes.values())
 
 
-def test_slow_reader_loses_no_lines(tmp_path: Path) -> None:
+async def test_slow_reader_loses_no_lines(tmp_path: Path) -> None:
     path = tmp_path / "pipe"
     count = 5000  # more than a pipe holds
     found: list[str] = []
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path)))
         for number in range(count):
             harness.fifos.write_vrrp("INSTANCE", f"V{number:04}", "BACKUP", 100)
@@ -88,33 +84,29 @@ def test_slow_reader_loses_no_lines(tmp_path: Path) -> None:
             return len(found) == count
 
         await async_wait_until(all_read, 10)
-
-    assert run(work) == []
+    assert harness.lines == []
     assert found == [f'INSTANCE "V{number:04}" BACKUP 100' for number in range(count)]
 
 
-def test_unread_lines_are_dropped_at_the_limit_and_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unread_lines_are_dropped_at_the_limit_and_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "MAX_QUEUED", 10)
     path = tmp_path / "pipe"
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path)))
         for number in range(5000):
             harness.fifos.write_vrrp("INSTANCE", f"V{number:04}", "BACKUP", 100)
         read(path)
-
-    begun, ended, lost = run(work)
-    assert begun == f"{path} is not delivering events to its reader: no process is reading the FIFO; further lines are dropped"
+    begun, ended, lost = harness.lines
+    assert begun == f"{FAILS.format(path)}no process is reading the FIFO; further lines are dropped"
     assert ended.startswith("Problem cleared: ")
     assert lost.endswith("lines were dropped")
 
 
-def test_reload_with_changed_settings_keeps_fifo_and_lines(tmp_path: Path) -> None:
+async def test_reload_with_changed_settings_keeps_fifo_and_lines(tmp_path: Path) -> None:
     path = tmp_path / "pipe"
     node: list[int] = []
     count = 3000  # more than a pipe holds
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path)))
         node.append(path.stat().st_ino)
         for number in range(count):
@@ -129,12 +121,10 @@ def test_reload_with_changed_settings_keeps_fifo_and_lines(tmp_path: Path) -> No
         assert [int(line.split()[-1]) for line in text.splitlines()] == list(range(count + 1))
         await async_wait_until(lambda: not harness.fifos._tasks, 10)
         assert path.stat().st_ino == node[0], "closing the replaced FIFO must not remove the file"
-
-    run(work)
     assert not path.exists()
 
 
-def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
+async def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
     path, count = tmp_path / "pipe", 200
 
     def reader(name: str) -> Script:
@@ -146,7 +136,7 @@ def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
         output = tmp_path / f"{name}.lines"
         return output.read_text().splitlines() if output.exists() else []
 
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path), script=reader("old")))
         harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", 0)
         await async_wait_until(lambda: bool(lines("old")), 10)
@@ -155,12 +145,11 @@ def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
             harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", number)
         await async_wait_until(lambda: len(lines("new")) == count - 1, 10)
         assert len(lines("old")) == 1
-
-    assert run(work) == []
+    assert harness.lines == []
 
 
 @pytest.mark.parametrize("on_exit", [":", 'rm "$1"'])
-def test_reload_restarts_unchanged_reader_and_loses_no_line(
+async def test_reload_restarts_unchanged_reader_and_loses_no_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, on_exit: str
 ) -> None:
     """VyOS's reader loads its actions only at its start. Some readers remove the FIFO when they exit."""
@@ -169,8 +158,7 @@ def test_reload_restarts_unchanged_reader_and_loses_no_line(
     loop = f'while read -r line; do echo "$action $line" >>{done}; done <"$1"'
     write_script(script, f"trap '{on_exit}; exit' TERM\naction=$(cat {table})\n{loop}")
     declared = NotifyFifo(path=str(tmp_path / "pipe"), script=Script((str(script),)))
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         table.write_text("old")
         harness.configure(vrrp=declared)
         harness.fifos.write_vrrp("INSTANCE", "V", "BACKUP", 0)
@@ -181,30 +169,26 @@ def test_reload_restarts_unchanged_reader_and_loses_no_line(
             harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", number)
             await asyncio.sleep(0)
         await async_wait_until(lambda: "MASTER 3" in done.read_text(), 10)
-
-    assert run(work) == []
+    assert harness.lines == []
     assert done.read_text().splitlines() == ['old INSTANCE "V" BACKUP 0', *(f'new INSTANCE "V" MASTER {n}' for n in (1, 2, 3))]
 
 
-def test_reader_finishes_a_recent_line_before_a_reload_restarts_it(tmp_path: Path) -> None:
+async def test_reader_finishes_a_recent_line_before_a_reload_restarts_it(tmp_path: Path) -> None:
     started, done, script = tmp_path / "started", tmp_path / "done", tmp_path / "reader"
     write_script(script, f'while read -r line; do : >{started}; sleep 0.1; echo "$line" >>{done}; done <"$1"')
     declared = NotifyFifo(path=str(tmp_path / "pipe"), script=Script((str(script),)))
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=declared)
         harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", 1)
         await async_wait_until(started.exists, 10)
         harness.configure(vrrp=declared)
         await async_wait_until(done.exists, 10)
+    assert harness.lines == []
 
-    assert run(work) == []
 
-
-def test_reload_keeps_unchanged_fifo_and_closes_removed_one(tmp_path: Path) -> None:
+async def test_reload_keeps_unchanged_fifo_and_closes_removed_one(tmp_path: Path) -> None:
     path, other = tmp_path / "pipe", tmp_path / "other"
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path)))
         harness.fifos.write_vrrp("INSTANCE", "A", "MASTER", 1)
         harness.configure(vrrp=NotifyFifo(path=str(path)), services=NotifyFifo(path=str(other)))
@@ -212,95 +196,77 @@ def test_reload_keeps_unchanged_fifo_and_closes_removed_one(tmp_path: Path) -> N
         assert read(path) == 'INSTANCE "A" MASTER 1\nINSTANCE "B" MASTER 1\n'
         harness.configure()
         await async_wait_until(lambda: not path.exists() and not other.exists(), 10)
+    assert harness.lines == []
 
-    assert run(work) == []
 
-
-def test_fifo_removed_by_reload_is_deleted_at_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fifo_removed_by_reload_is_deleted_at_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "EXIT_TIMEOUT_S", 0.1)
     path = tmp_path / "pipe"
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path)))
         for number in range(3000):  # more than a pipe holds, and there is no reader
             harness.fifos.write_vrrp("INSTANCE", "a rather long name of an instance", "MASTER", number)
         harness.configure()
-
-    run(work)
     assert not path.exists()
 
 
-def test_reader_script_receives_all_lines(tmp_path: Path) -> None:
+async def test_reader_script_receives_all_lines(tmp_path: Path) -> None:
     path, copy, script = tmp_path / "pipe", tmp_path / "copy", tmp_path / "reader"
     write_script(script, f'echo "$1" > {copy}\nexec cat "$2" >> {copy}')
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script), "word"))))
         harness.fifos.write_vrrp("INSTANCE", "A", "BACKUP", 1)
         await async_wait_until(lambda: copy.exists() and "BACKUP" in copy.read_text(), 10)
         harness.fifos.write_vrrp("INSTANCE", "A", "STOP", 1)
-
-    run(work)
     assert copy.read_text() == 'word\nINSTANCE "A" BACKUP 1\nINSTANCE "A" STOP 1\n'
 
 
-def test_reader_script_is_restarted_after_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reader_script_is_restarted_after_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "RESTART_DELAY_S", 0.01)
     path, copy, script = tmp_path / "pipe", tmp_path / "copy", tmp_path / "reader"
     write_script(script, f'read line < "$1"\necho "$line" >> {copy}')
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script),))))
         for number in range(2):
             harness.fifos.write_vrrp("INSTANCE", f"V{number}", "BACKUP", 1)
             await async_wait_until(lambda number=number: copy.exists() and f"V{number}" in copy.read_text(), 10)  # type: ignore[misc]
+    assert f"Reader script of {path} exited with status 0; restarting it" in harness.lines
 
-    assert f"Reader script of {path} exited with status 0; restarting it" in run(work)
 
-
-def test_path_that_is_not_a_fifo_is_not_written(tmp_path: Path) -> None:
+async def test_path_that_is_not_a_fifo_is_not_written(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("precious")
     link = tmp_path / "link"
     link.symlink_to(path)
-
-    async def work(harness: Harness) -> None:
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(path)), services=NotifyFifo(path=str(link)))
         harness.fifos.write_vrrp("INSTANCE", "A", "BACKUP", 1)
 
-    lines = run(work)
-    assert len(lines) == 2
-    assert f"{path} is not delivering events to its reader: cannot open the FIFO: {path} is not a FIFO" in lines
+    assert len(harness.lines) == 2
+    assert f"{FAILS.format(path)}cannot open the FIFO: {path} is not a FIFO" in harness.lines
     assert path.read_text() == "precious"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner of a FIFO requires root")
-def test_fifo_is_closed_if_chown_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fifo_is_closed_if_chown_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In a container without CAP_CHOWN, each reload would otherwise leak a descriptor."""
 
-    def refuse(*_: object) -> None:
-        raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
-
-    async def work(harness: Harness) -> None:
+    monkeypatch.setattr(os, "fchown", Mock(side_effect=PermissionError(errno.EPERM, os.strerror(errno.EPERM))))
+    async with open_fifos() as harness:
         open_before = len(os.listdir("/proc/self/fd"))
         harness.configure(vrrp=NotifyFifo(path=str(tmp_path / "pipe"), user="root"))
         assert len(os.listdir("/proc/self/fd")) == open_before
-
-    monkeypatch.setattr(os, "fchown", refuse)
-    assert run(work) == [f"{tmp_path}/pipe is not delivering events to its reader: cannot open the FIFO: Operation not permitted"]
-
-    async def without_a_user(harness: Harness) -> None:
+    assert harness.lines == [f"{FAILS.format(tmp_path / 'pipe')}cannot open the FIFO: Operation not permitted"]
+    async with open_fifos() as harness:
         harness.configure(vrrp=NotifyFifo(path=str(tmp_path / "other")))
-
-    assert run(without_a_user) == []
+    assert harness.lines == []
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner of a FIFO requires root")
 @pytest.mark.parametrize(("user", "owner"), [("", "nobody"), ("daemon", "daemon")])
-def test_fifo_is_owned_by_its_user_or_the_script_user(tmp_path: Path, user: str, owner: str) -> None:
-    async def work(harness: Harness) -> None:
+async def test_fifo_is_owned_by_its_user_or_the_script_user(tmp_path: Path, user: str, owner: str) -> None:
+    async with open_fifos() as harness:
         fifos = NotifyFifos(vrrp=NotifyFifo(path=str(tmp_path / "pipe"), user=user))
         harness.fifos.configure(GlobalDefs(fifos=fifos, script_user="nobody"))
         assert (tmp_path / "pipe").owner() == owner
-
-    assert run(work) == []
+    assert harness.lines == []

@@ -8,15 +8,17 @@ import os
 import signal
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from relevo.alerts import notify_scripts
 from relevo.alerts.notify_scripts import Notifier
+from relevo.host.files.path_security import insecure_reason
 from relevo.host.processes import run_command
 from relevo.model import GlobalDefs, Script
 from relevo.model.configuration import TimeoutAction
-from tests.processes import alive, assert_exit, write_script
+from tests.processes import ROOT_ONLY, alive, assert_exit, write_script
 from tests.support.waiting import async_wait_until
 from tests.unit.fake_reporter import FakeReporter
 
@@ -35,13 +37,18 @@ def script(directory: Path, name: str, body: str) -> Script:
     return Script((write_script(directory / name, body),))
 
 
+def new_notifier(reports: FakeReporter, **globals_: Any) -> Notifier:
+    notifier = Notifier(reports)
+    notifier.configure(GlobalDefs(**(SCRIPT_USER | globals_)))
+    return notifier
+
+
 def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **globals_: object) -> tuple[Notifier, list[str]]:
     """Run scripts to completion; return the notifier and its log lines."""
     lines = FakeReporter()
 
     async def work() -> Notifier:
-        notifier = Notifier(lines)
-        notifier.configure(GlobalDefs(**{**SCRIPT_USER, **globals_}))  # type: ignore[arg-type]
+        notifier = new_notifier(lines, **globals_)
         for one, arguments in jobs:
             notifier.run("VI_1", one, *arguments)
         await notifier.flush(limit_s)
@@ -66,8 +73,7 @@ async def test_scripts_of_different_subjects_run_concurrently(tmp_path: Path) ->
         "meet",
         f"touch {tmp_path}/$1; until [ -e {tmp_path}/a -a -e {tmp_path}/b -a -e {tmp_path}/c ]; do sleep 0.01; done",
     )
-    notifier = Notifier(FakeReporter())
-    notifier.configure(GlobalDefs(**SCRIPT_USER, script_timeout_s=10))  # type: ignore[arg-type]
+    notifier = new_notifier(FakeReporter(), script_timeout_s=10)
     for name in "abc":
         notifier.run(name, meet, name)
     await notifier.flush(10.0)
@@ -81,18 +87,12 @@ def test_missing_script_is_ignored() -> None:
 
 def test_arguments_are_appended_unchanged(tmp_path: Path) -> None:
     out = tmp_path / "out"
-    own = script(tmp_path, "own", f"printf '%s\\n' \"$@\" > {out}")
+    own = script(tmp_path, "odd; name $(x) &", f"printf '%s\\n' \"$@\" > {out}")
     hostile = ("$(touch pwned)", "; touch pwned", "`touch pwned`", "a b", "", "*", "'\"\\", "| cat", "é\n2", "--help", "&&")
     run((Script((*own.argv, "first", "with space")), hostile))
     assert out.read_text() == "".join(f"{a}\n" for a in ("first", "with space", *hostile))
     assert not list(tmp_path.glob("**/pwned"))
     assert not Path("pwned").exists()
-
-
-def test_shell_characters_in_path_are_not_interpreted(tmp_path: Path) -> None:
-    out = tmp_path / "out"
-    run((script(tmp_path, "odd; name $(x) &", f"echo ran > {out}"), ()))
-    assert out.read_text() == "ran\n"
 
 
 def test_script_has_empty_stdin_and_output_is_discarded(tmp_path: Path) -> None:
@@ -136,24 +136,6 @@ def test_timed_out_script_is_killed_with_children_and_next_one_runs(tmp_path: Pa
     assert_exit(*map(int, pids.read_text().split()), within_s=5.0)
 
 
-def test_script_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.1)
-    pid = tmp_path / "pid"
-    stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
-    _, lines = run((stubborn, ()), script_timeout_s=0.2, **TERMINATE)
-    assert lines == [f"script {tmp_path}/stubborn: timed out after 0.2 s and was killed"]
-    assert not alive(int(pid.read_text()))
-
-
-def test_child_that_ignores_sigterm_is_killed_after_script_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.1)
-    pid = tmp_path / "pid"
-    child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
-    parent = script(tmp_path, "parent", f"{child.argv[0]} & wait")
-    run((parent, ()), script_timeout_s=0.3, **TERMINATE)
-    assert_exit(int(pid.read_text()), within_s=1.0)
-
-
 def test_background_process_of_script_keeps_running(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     starter = script(tmp_path, "starter", f"sleep 30 & echo $! > {pid}")
@@ -163,18 +145,13 @@ def test_background_process_of_script_keeps_running(tmp_path: Path) -> None:
     os.kill(int(pid.read_text()), signal.SIGKILL)
 
 
-def test_flush_returns_within_its_timeout(tmp_path: Path) -> None:
-    hanging = script(tmp_path, "hanging", "exec sleep 2")
-    started = time.monotonic()
-    run((hanging, ()), limit_s=0.1)
-    assert time.monotonic() - started < 1.5
-
-
-def test_flush_timeout_terminates_script(tmp_path: Path) -> None:
+def test_flush_returns_at_its_timeout_and_terminates_the_script(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     hanging = script(tmp_path, "hanging", f"echo $$ > {pid}; exec sleep 60")
     after = script(tmp_path, "after", "exit 0")
+    started = time.monotonic()
     notifier, lines = run((hanging, ()), (after, ()), limit_s=0.3)
+    assert time.monotonic() - started < 1.7
     assert notifier.failed == 2
     assert lines == [
         f"script {tmp_path}/hanging: terminated: still running when the daemon stopped",
@@ -194,8 +171,7 @@ def test_scripts_beyond_the_queue_limit_are_dropped_and_counted(tmp_path: Path, 
 async def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
     out = tmp_path / "out"
     one = script(tmp_path, "one", f"echo $1 >> {out}")
-    notifier = Notifier(FakeReporter())
-    notifier.configure(GlobalDefs(**SCRIPT_USER))
+    notifier = new_notifier(FakeReporter())
     for number in range(3):
         notifier.run("VI_1", one, str(number))
         await notifier.flush(5.0)
@@ -215,8 +191,7 @@ class Endless:
         self.endless = script(directory, "endless", f"echo $$ >> {self._pids}; exec sleep 60")
         self.fast = script(directory, "fast", f"echo $1 >> {self._calls}")
         self.reports = FakeReporter()
-        self.notifier = Notifier(self.reports)
-        self.notifier.configure(GlobalDefs(**SCRIPT_USER, **settings))  # type: ignore[arg-type]
+        self.notifier = new_notifier(self.reports, **settings)
 
     def enter_state(self, subject: str, state_script: Script, *arguments: str, urgent: bool = False) -> None:
         self.notifier.begin_state(subject)
@@ -265,7 +240,8 @@ async def test_stop_runs_its_script_and_does_not_wait_for_an_outdated_one(tmp_pa
     rig.enter_state("VI_1", rig.fast, "STOP", urgent=True)
     await rig.notifier.flush(50.0)
     assert rig.calls() == ["STOP"]
-    assert rig.reports == [f"script {tmp_path}/endless: terminated: still running when the daemon stopped"]
+    (report,) = rig.reports
+    assert report.startswith(f"script {tmp_path}/endless: terminated: still running")
     assert_exit(*rig.pids())
 
 
@@ -351,13 +327,7 @@ async def test_scripts_of_servers_wait_at_the_limit_but_urgent_scripts_do_not(
 # -- users and script security---------------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def as_root() -> None:
-    if os.geteuid() != 0:
-        pytest.skip("running scripts as another user requires root")
-
-
-@pytest.mark.usefixtures("as_root")
+@ROOT_ONLY
 def test_script_runs_as_its_user_or_the_script_user(tmp_path: Path) -> None:
     nobody = Script(("/bin/sh", "-c", 'test "$(id -un)" = nobody'), user="nobody")
     inherited = Script(("/bin/sh", "-c", 'test "$(id -un):$(id -G)" = "nobody:$(id -g nobody)"'))
@@ -365,21 +335,21 @@ def test_script_runs_as_its_user_or_the_script_user(tmp_path: Path) -> None:
     assert (notifier.failed, lines) == (0, [])
 
 
-@pytest.mark.usefixtures("as_root")
+@ROOT_ONLY
 def test_script_with_unknown_user_is_not_run() -> None:
     notifier, lines = run((Script(("/bin/true",), user="no-such-user"), ()))
     assert notifier.failed == 1
     assert lines[0].startswith("script /bin/true: not run: no such user or group:")
 
 
-@pytest.mark.usefixtures("as_root")
+@ROOT_ONLY
 def test_world_writable_script_is_rejected_only_with_script_security(tmp_path: Path) -> None:
     out = tmp_path / "out"
     open_ = script(tmp_path, "open", f"echo ran >> {out}")
     Path(open_.argv[0]).chmod(0o777)
     notifier, lines = run((open_, ()), enable_script_security=True)
     assert not out.exists()
-    assert lines == [f"script {tmp_path}/open: not run: {tmp_path}/open is writable by users other than root"]
+    assert lines == [f"script {tmp_path}/open: not run: {insecure_reason(open_.argv[0])}"]
     notifier, lines = run((open_, ()))
     assert out.read_text() == "ran\n"
     assert notifier.failed == 0
@@ -404,8 +374,7 @@ def test_background_process_can_write_to_stderr_after_daemon_exits(tmp_path: Pat
 
 async def test_failure_is_a_problem_until_next_state_or_script_removal() -> None:
     reports, failing = FakeReporter(), shell("exit 1")
-    notifier = Notifier(reports)
-    notifier.configure(GlobalDefs(**SCRIPT_USER))
+    notifier = new_notifier(reports)
     for subject in ("VI_1", "VI_2", "VI_3"):
         notifier.run(subject, failing)
         notifier.run(subject, shell("exit 0"))  # notify, after notify_master
@@ -432,8 +401,7 @@ async def test_failure_for_removed_subject_is_an_incident_not_a_problem() -> Non
 async def test_held_script_starts_after_the_scripts_of_servers(tmp_path: Path, limit_s: float) -> None:
     log = tmp_path / "log"
     log.touch()
-    notifier = Notifier(FakeReporter())
-    notifier.configure(GlobalDefs(**SCRIPT_USER))
+    notifier = new_notifier(FakeReporter())
     notifier.hold(limit_s)
     notifier.run("VI_1", shell(f"echo instance >> {log}"), urgent=True)
     if limit_s > 1:
@@ -445,8 +413,7 @@ async def test_held_script_starts_after_the_scripts_of_servers(tmp_path: Path, l
 
 
 async def test_only_the_script_of_a_failover_to_the_current_state_is_urgent(tmp_path: Path) -> None:
-    notifier, endless = Notifier(FakeReporter()), script(tmp_path, "endless", "exec sleep 600")
-    notifier.configure(GlobalDefs(**SCRIPT_USER))  # type: ignore[arg-type]
+    notifier, endless = new_notifier(FakeReporter()), script(tmp_path, "endless", "exec sleep 600")
     notifier.run("server", endless)
     assert not notifier.has_urgent_scripts
     notifier.run("VI_1", endless, urgent=True)

@@ -32,6 +32,7 @@ from tests.unit.alerts.smtp import (
     queue,
     scripted_server,
     send,
+    sending_to,
     server_tls,
     settings,
 )
@@ -54,8 +55,7 @@ def on_disk(directory: Path) -> int:
 
 async def test_emails_arrive_once_in_order_and_are_removed_from_disk(tmp_path: Path) -> None:
     inbox = Inbox()
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server)
+    async with sending_to(inbox, tmp_path) as (box, log):
         send(box, *"abcdefgh")
         assert on_disk(tmp_path) == 8
         await async_wait_until(lambda: box.delivered == 8, 5, "eight mails")
@@ -96,8 +96,7 @@ async def test_next_batch_follows_after_pause_or_immediately_on_flush(
     monkeypatch.setattr(alert_queue, "MAX_BATCH_SIZE", 2)
     monkeypatch.setattr(alert_queue, "BATCH_PAUSE_S", 60.0 if flushed else 0.01)
     inbox = Inbox()
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server)
+    async with sending_to(inbox, tmp_path) as (box, log):
         send(box, *"abcde")
         if flushed:
             await box.flush(10.0)
@@ -122,8 +121,7 @@ async def test_envelope_uses_bare_addresses(tmp_path: Path) -> None:
 
 async def test_body_with_leading_dots_arrives_unchanged(tmp_path: Path) -> None:
     inbox = Inbox()
-    async with mail_server(inbox) as server:
-        box, _ = outbox(tmp_path, server)
+    async with sending_to(inbox, tmp_path) as (box, _):
         queue(box, Alert("dots", ".\n..\n.x\n.\nend"))
         send(box, "next")
         await async_wait_until(lambda: box.delivered == 2, 5, "two mails")
@@ -137,34 +135,28 @@ async def test_without_recipients_or_a_server_nothing_is_queued(tmp_path: Path) 
     assert on_disk(tmp_path) == 0
 
 
-async def test_emails_stay_queued_in_order_while_server_is_down(tmp_path: Path) -> None:
-    with socket.socket() as placeholder:
-        placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        placeholder.bind((ADDRESS, 0))
-        port = placeholder.getsockname()[1]
-        inbox = Inbox()
-        box, log = outbox(tmp_path, Endpoint(ADDRESS, port))
-        send(box, "a", "b")
-        await async_wait_until(lambda: box.machine.attempts >= 2, 5, "attempts")
-        send(box, "c")
-        assert on_disk(tmp_path) == 3
-        placeholder.close()
-        async with mail_server(inbox, port):
-            await async_wait_until(lambda: box.delivered == 3, 5, "three mails")
-        assert inbox.subjects == labelled("a", "b", "c")
-        postponed = [line for line in log if "not sent" in line]
-        assert postponed[0].startswith("SMTP alert not sent (127.0.0.1:")
-        assert postponed[0].endswith("retrying in 0.05 s, 2 queued")
+async def test_emails_stay_queued_in_order_while_server_is_down(tmp_path: Path, closed_port: Endpoint) -> None:
+    inbox = Inbox()
+    box, log = outbox(tmp_path, closed_port)
+    send(box, "a", "b")
+    await async_wait_until(lambda: box.machine.attempts >= 2, 5, "attempts")
+    send(box, "c")
+    assert on_disk(tmp_path) == 3
+    async with mail_server(inbox, closed_port.port):
+        await async_wait_until(lambda: box.delivered == 3, 5, "three mails")
+    assert inbox.subjects == labelled("a", "b", "c")
+    postponed = [line for line in log if "not sent" in line]
+    assert postponed[0].startswith("SMTP alert not sent (127.0.0.1:")
+    assert postponed[0].endswith("retrying in 0.05 s, 2 queued")
 
 
 async def test_temporary_failure_is_retried_without_duplicates_or_reordering(tmp_path: Path) -> None:
     for stage in ("answers", "at_rcpt", "at_mail"):
         inbox = Inbox()
         setattr(inbox, stage, ["451 try again later"])
-        async with mail_server(inbox) as server:
-            box, log = outbox(tmp_path, server)
+        async with sending_to(inbox, tmp_path) as (box, log):
             send(box, "a", "b", "c")
-            await async_wait_until(lambda: box.delivered == 3, 5, stage)  # noqa: B023
+            await async_wait_until(lambda: box.delivered == 3, 5, stage)
         assert inbox.subjects == labelled("a", "b", "c"), stage
         assert "451 try again later" in log.text
 
@@ -172,8 +164,7 @@ async def test_temporary_failure_is_retried_without_duplicates_or_reordering(tmp
 async def test_permanent_rejection_drops_only_that_email(tmp_path: Path) -> None:
     inbox = Inbox()
     inbox.by_subject = {"[LVS_1] b": "550 we do not like it"}
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server)
+    async with sending_to(inbox, tmp_path) as (box, log):
         send(box, "a", "b", "c")
         await async_wait_until(lambda: box.delivered == 2, 5, "two mails")
     assert inbox.subjects == labelled("a", "c")
@@ -183,26 +174,24 @@ async def test_permanent_rejection_drops_only_that_email(tmp_path: Path) -> None
     assert "mails were rejected and are lost: 550 we do not like it" in log
 
 
-@pytest.mark.parametrize(("stage", "arrive"), [("at_mail", "ab"), ("at_rcpt", "b")])
-async def test_rejected_recipient_drops_email_but_rejected_sender_keeps_it(tmp_path: Path, stage: str, arrive: str) -> None:
+@pytest.mark.parametrize(
+    ("stage", "reply", "arrive"),
+    [
+        ("at_mail", "550 no such user", "ab"),
+        ("at_mail", "530 5.7.0 Authentication required", "ab"),
+        ("at_rcpt", "550 no such user", "b"),
+    ],
+)
+async def test_rejected_recipient_drops_email_but_rejected_sender_keeps_it(
+    tmp_path: Path, stage: str, reply: str, arrive: str
+) -> None:
     inbox = Inbox()
-    setattr(inbox, stage, ["550 no such user"])
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server)
+    setattr(inbox, stage, [reply])
+    async with sending_to(inbox, tmp_path) as (box, log):
         send(box, "a", "b")
         await async_wait_until(lambda: box.delivered == len(arrive), 5, "the other mail")
     assert inbox.subjects == labelled(*arrive)
-    assert "550 no such user" in log.text
-
-
-async def test_rejected_recipient_does_not_affect_others(tmp_path: Path) -> None:
-    inbox = Inbox()
-    inbox.at_rcpt = ["550 no such user"]
-    async with mail_server(inbox) as server:
-        box, _ = outbox(tmp_path, server, recipients=("gone@example.com", "here@example.com"))
-        send(box, "a")
-        await async_wait_until(lambda: box.delivered == 1, 5, "a mail")
-    assert inbox.envelopes[0].rcpt_tos == ["here@example.com"]
+    assert reply in log.text
 
 
 def test_restart_sends_previous_queue_before_new_alerts(tmp_path: Path, closed_port: Endpoint) -> None:
@@ -246,8 +235,7 @@ async def test_email_missing_from_disk_is_dropped_and_next_is_sent(tmp_path: Pat
 async def test_disk_error_is_logged_once_and_emails_are_still_sent(tmp_path: Path) -> None:
     (tmp_path / "mail").write_text("in the way")
     inbox = Inbox()
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path / "mail", server)
+    async with sending_to(inbox, tmp_path / "mail") as (box, log):
         send(box, "a")
         send(box, "b")
         assert log == ["mail queue: Not a directory; alerts are kept in memory"]
@@ -260,8 +248,7 @@ async def test_flush_skips_backoff_and_respects_timeout(tmp_path: Path, monkeypa
     monkeypatch.setattr(alert_queue, "MAX_RETRY_S", 30.0)
     inbox = Inbox()
     inbox.answers = ["451 not now"]
-    async with mail_server(inbox) as server:
-        box, _ = outbox(tmp_path, server)
+    async with sending_to(inbox, tmp_path) as (box, _):
         send(box, "a", "b")
         await async_wait_until(lambda: box.machine.state.value == "waiting", 5, "a deferral")
         await box.flush(5.0)
@@ -309,11 +296,15 @@ async def no_service(reader: asyncio.StreamReader, writer: asyncio.StreamWriter)
     await reader.read()
 
 
-async def closes_during_data(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def accept_envelope(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     writer.write(b"220 hello\r\n")
     for answer in (b"250 mail.test", b"250 OK", b"250 OK", b"354 go on"):
         await reader.readline()
         writer.write(answer + b"\r\n")
+
+
+async def closes_during_data(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    await accept_envelope(reader, writer)
     await reader.readline()
 
 
@@ -336,10 +327,7 @@ async def test_disconnect_after_acceptance_causes_no_duplicate(tmp_path: Path) -
     accepted: list[bytes] = []
 
     async def closes_after_data(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"220 hello\r\n")
-        for answer in (b"250 mail.test", b"250 OK", b"250 OK", b"354 go on"):
-            await reader.readline()
-            writer.write(answer + b"\r\n")
+        await accept_envelope(reader, writer)
         accepted.append(await reader.readuntil(b"\r\n.\r\n"))
         writer.write(b"250 OK\r\n")
         await writer.drain()
@@ -365,8 +353,6 @@ async def test_unresolvable_server_postpones_email(tmp_path: Path, monkeypatch: 
 
 
 async def test_timeout_is_logged(tmp_path: Path) -> None:
-    async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.read()
 
     async with scripted_server(silent) as server:
         box, log = outbox(tmp_path, server, connect_timeout_s=1.0)  # it also limits the TCP handshake on a busy host
@@ -433,8 +419,7 @@ async def test_untrusted_certificate_blocks_delivery(tmp_path: Path, certificate
 
 async def test_starttls_is_not_downgraded_to_plaintext(tmp_path: Path) -> None:
     inbox = Inbox()
-    async with mail_server(inbox) as server:
-        box, _ = outbox(tmp_path, server, security="starttls")
+    async with sending_to(inbox, tmp_path, security="starttls") as (box, _):
         send(box, "a")
         await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
         await box.flush(0.0)

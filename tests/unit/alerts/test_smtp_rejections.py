@@ -17,7 +17,7 @@ from relevo.fsm import alert_queue
 from relevo.host.sockets import tcp_connect
 from relevo.model import Endpoint
 from tests.support.waiting import async_wait_until
-from tests.unit.alerts.smtp import Inbox, Log, labelled, mail_server, no_password, outbox, send, settings
+from tests.unit.alerts.smtp import Inbox, Log, labelled, mail_server, no_password, outbox, send, sending_to, settings
 
 pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
 
@@ -48,8 +48,7 @@ class SelectiveInbox(Inbox):
 
 async def test_deferred_recipient_gets_all_alerts_later_in_order(tmp_path: Path) -> None:
     inbox = SelectiveInbox(night="451 4.7.1 greylisted")
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
+    async with sending_to(inbox, tmp_path, recipients=(DAY, NIGHT)) as (box, log):
         send(box, "a", "b", "c")
         await async_wait_until(lambda: box.delivered == 3, 5, "delivery to the day shift")
         assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.waiting) == (["a", "b", "c"], [], 3)
@@ -64,8 +63,7 @@ async def test_deferred_recipient_gets_all_alerts_later_in_order(tmp_path: Path)
 async def test_deferred_recipient_is_not_retried_immediately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(alert_queue, "FIRST_RETRY_S", 60.0)
     inbox = SelectiveInbox(night="452 4.2.2 mailbox full")
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
+    async with sending_to(inbox, tmp_path, recipients=(DAY, NIGHT)) as (box, log):
         send(box, "a")
         await async_wait_until(lambda: "mailbox full" in log.text, 5, "the deferral")
         send(box, "b")
@@ -106,11 +104,11 @@ async def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_rep
 
 async def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -> None:
     inbox = SelectiveInbox(night="550 no such user")
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
+    async with sending_to(inbox, tmp_path, recipients=(DAY, NIGHT)) as (box, log):
         send(box, "a", "b")
         await async_wait_until(lambda: box.delivered == 2, 5, "both")
     assert log.count(f"mails to {NIGHT} were rejected and are lost: 550 no such user") == 1
+    assert [envelope.rcpt_tos for envelope in inbox.envelopes] == [[DAY], [DAY]]
     assert (box.waiting, box.last_error) == (0, f"{NIGHT}: 550 no such user")
 
 
@@ -142,16 +140,6 @@ async def test_rejected_password_is_retried_only_after_it_changes(tmp_path: Path
         file.write_text("secret")
         await async_wait_until(lambda: box.delivered == 2, 5, "both mails")
     assert inbox.subjects == labelled("a", "b")
-
-
-async def test_authentication_required_reply_loses_no_alert(tmp_path: Path) -> None:
-    inbox = Inbox()
-    inbox.at_mail = ["530 5.7.0 Authentication required"]
-    async with mail_server(inbox) as server:
-        box, log = outbox(tmp_path, server)
-        send(box, "a")
-        await async_wait_until(lambda: box.delivered == 1, 5, "delivery on the retry")
-    assert "530 5.7.0 Authentication required" in log.text
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -94,10 +95,7 @@ def test_failed_rename_keeps_batch_readable(tmp_path: Path, monkeypatch: pytest.
     queue, _ = spool(tmp_path)
     queue.add_all([b"a", b"b", b"c"])
 
-    def refuse(source: object, target: object) -> None:
-        raise OSError(30, "Read-only file system")
-
-    monkeypatch.setattr(os, "rename", refuse)
+    monkeypatch.setattr(os, "rename", Mock(side_effect=OSError(30, "Read-only file system")))
     queue.remove(1)
     assert [queue.read(2), queue.read(3)] == [b"b", b"c"]
 
@@ -154,10 +152,7 @@ def test_crash_during_write_leaves_no_partial_alert(tmp_path: Path, monkeypatch:
     queue, _ = spool(tmp_path)
     queue.add(b"whole")
 
-    def crash(source: object, target: object) -> None:
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(os, "rename", crash)
+    monkeypatch.setattr(os, "rename", Mock(side_effect=KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt):
         queue.add(b"half")
     monkeypatch.undo()
@@ -243,12 +238,9 @@ def test_full_disk_keeps_alert_in_memory_and_leaves_no_partial_file(tmp_path: Pa
 
 
 def test_fsync_error_is_recorded_and_alert_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(_descriptor: int) -> None:
-        raise OSError(errno.EIO, os.strerror(errno.EIO))
-
     queue, _ = spool(tmp_path)
     number = queue.add(b"kept")
-    monkeypatch.setattr(os, "fsync", refuse)
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.EIO, os.strerror(errno.EIO))))
     assert queue.sync()
     assert queue.last_error.endswith("Input/output error")
     assert queue.read(number) == b"kept"
