@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import DEFAULT, Mock
 
+import pytest
+
+from relevo.daemon import child_process
 from relevo.daemon.child_process import Process
 from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.component import ComponentSpec, Daemon
@@ -68,3 +73,8 @@ class FakeProcess:
 
     def as_process(self) -> Process:
         return cast(Process, self)
+
+
+def fail_first_fork(monkeypatch: pytest.MonkeyPatch) -> None:
+    errors = chain([BlockingIOError(11, "Resource temporarily unavailable")], repeat(DEFAULT))
+    monkeypatch.setattr(child_process, "fork_connected", Mock(wraps=child_process.fork_connected, side_effect=errors))

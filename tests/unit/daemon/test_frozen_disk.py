@@ -25,6 +25,7 @@ from relevo.model.problem_kinds import Kind
 from tests.conftest import program, shell
 from tests.forked import in_child
 from tests.support.waiting import wait_until
+from tests.unit.file_system import in_own_process
 from tests.unit.in_process_daemon import FIRST, RunningDaemon, instance, real_server, service
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
@@ -72,58 +73,52 @@ def problems(snapshot) -> set[tuple[Kind, str]]:
     return {(problem.kind, problem.subject) for problem in snapshot.raised_problems}
 
 
+@in_own_process
 def test_checks_and_status_continue_and_everything_is_written_after_the_thaw(image: Path, tmp_path: Path) -> None:
     """The state, the log and the run directory are all frozen."""
     disk = tmp_path / "disk"
     stalled = {(Kind.STATE_NOT_SAVED, "state directory"), (Kind.NOT_IN_EFFECT, "log file on standard error")}
-
-    def scenario() -> None:
-        assert mount(image, disk) == 0
-        with RunningDaemon(disk, CONFIGURATION) as daemon:
-            with real_server(FIRST, PORT):
-                daemon.wait_for_state("MASTER")
-            daemon.wait_for_state("FAULT")
-            with frozen(disk):
-                for _ in range(2):
-                    with real_server(FIRST, PORT):
-                        daemon.wait_for_state("MASTER")
-                    daemon.wait_for_state("FAULT")
-                    os.kill(daemon.pid, signal.SIGUSR1)
-                daemon.wait_for(lambda snapshot: stalled <= problems(snapshot))
-                daemon.request(schema.Reload())
-            daemon.wait_for(lambda snapshot: not stalled & problems(snapshot))
-        numbers = [json.loads(line)["event"]["number"] for line in (disk / "state" / StateName.EVENTS).read_text().splitlines()]
-        assert list(dict.fromkeys(numbers)) == list(range(1, max(numbers) + 1))
-        assert daemon.log().count("Entering MASTER STATE") == 3
-
-    in_child(scenario)
+    assert mount(image, disk) == 0
+    with RunningDaemon(disk, CONFIGURATION) as daemon:
+        with real_server(FIRST, PORT):
+            daemon.wait_for_state("MASTER")
+        daemon.wait_for_state("FAULT")
+        with frozen(disk):
+            for _ in range(2):
+                with real_server(FIRST, PORT):
+                    daemon.wait_for_state("MASTER")
+                daemon.wait_for_state("FAULT")
+                os.kill(daemon.pid, signal.SIGUSR1)
+            daemon.wait_for(lambda snapshot: stalled <= problems(snapshot))
+            daemon.request(schema.Reload())
+        daemon.wait_for(lambda snapshot: not stalled & problems(snapshot))
+    numbers = [json.loads(line)["event"]["number"] for line in (disk / "state" / StateName.EVENTS).read_text().splitlines()]
+    assert list(dict.fromkeys(numbers)) == list(range(1, max(numbers) + 1))
+    assert daemon.log().count("Entering MASTER STATE") == 3
 
 
+@in_own_process
 def test_unsaved_commands_are_reported_and_survive_a_stop_during_the_freeze(image: Path, tmp_path: Path) -> None:
     state = tmp_path / "state"
     alerts = "global_defs {\ndata_plane proxy\nwebhook http://127.0.0.1:1/\n}\n"  # the mail process blocks too
     text = alerts + CONFIGURATION + service(PORT + 1, FIRST)
-
-    def scenario() -> None:
-        assert mount(image, state) == 0
-        state.chmod(0o700)
-        with RunningDaemon(tmp_path, text) as daemon:
-            daemon.wait_for_state("FAULT")
-            with frozen(state):
-                daemon.request(schema.TestAlert())
-                result = daemon.request(schema.Server("all", FIRST, ServerMode.MAINT, keep=True))
-                assert result.write_error == f"{state / StateName.OVERRIDES}: the disk is not responding"
-                with pytest.raises(ControlError, match=r"may not survive a reboot: .* the disk is not responding"):
-                    daemon.request(schema.Failover("V", keep=True))
-                os.kill(daemon.pid, signal.SIGTERM)
-                # The kernel keeps the blocked thread, and with it the PID, until the thaw.
-                wait_until(lambda: ") Z " in Path(f"/proc/{daemon.pid}/stat").read_text(), 30, "the end of the main thread")
-            daemon.wait_for_exit()
-        assert not (state / StateName.MAINTENANCE).exists()
-        with RunningDaemon(tmp_path, text) as daemon:
-            daemon.wait_for_state("FAULT")
-            assert json.loads((state / StateName.MAINTENANCE).read_text())["names"] == ["V"]
-            assert "restored after the restart" in daemon.log()
-            assert "ended abnormally" not in daemon.log()
-
-    in_child(scenario)
+    assert mount(image, state) == 0
+    state.chmod(0o700)
+    with RunningDaemon(tmp_path, text) as daemon:
+        daemon.wait_for_state("FAULT")
+        with frozen(state):
+            daemon.request(schema.TestAlert())
+            result = daemon.request(schema.Server("all", FIRST, ServerMode.MAINT, keep=True))
+            assert result.write_error == f"{state / StateName.OVERRIDES}: the disk is not responding"
+            with pytest.raises(ControlError, match=r"may not survive a reboot: .* the disk is not responding"):
+                daemon.request(schema.Failover("V", keep=True))
+            os.kill(daemon.pid, signal.SIGTERM)
+            # The kernel keeps the blocked thread, and with it the PID, until the thaw.
+            wait_until(lambda: ") Z " in Path(f"/proc/{daemon.pid}/stat").read_text(), 30, "the end of the main thread")
+        daemon.wait_for_exit()
+    assert not (state / StateName.MAINTENANCE).exists()
+    with RunningDaemon(tmp_path, text) as daemon:
+        daemon.wait_for_state("FAULT")
+        assert json.loads((state / StateName.MAINTENANCE).read_text())["names"] == ["V"]
+        assert "restored after the restart" in daemon.log()
+        assert "ended abnormally" not in daemon.log()

@@ -80,7 +80,7 @@ def test_bug_in_the_reconciliation_is_an_internal_error_and_is_retried(start_dae
     monkeypatch.setattr(BalancerWorker, "_reconcile", fail_three_times)
     monkeypatch.setattr("relevo.daemon.balancer.worker.RETRY_S", 0.01)
     daemon = start_daemon()
-    wait_until(lambda: "The data plane is responding again" in daemon.log(), TIMEOUT_S, "the retry")
+    wait_until(lambda: "responding again" in daemon.log(), TIMEOUT_S, "the retry")
     assert daemon.log().count("cannot reconcile the table: internal error: KeyError\n") == 1
     assert daemon.log().count(BUG_FRAME) == 1
     assert "internal error in Relevo: KeyError" in daemon.log()

@@ -133,34 +133,28 @@ def test_vrrp_channel_returns_pending_messages_and_then_eof() -> None:
         assert not channel.unsent
 
 
-def test_last_message_is_received_after_its_sender_exits() -> None:
+async def test_last_message_is_received_after_its_sender_exits() -> None:
     ours, theirs = socket.socketpair()
     with ours:
         channel: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
         theirs.sendall(pack(Log("farewell")) + pack(Ready())[:3])
         theirs.close()
 
-        async def read() -> list[FromWorker]:
-            await channel.open()
-            return [message async for message in channel.messages()]
-
-        assert asyncio.run(read()) == [Log("farewell")]
+        await channel.open()
+        assert [message async for message in channel.messages()] == [Log("farewell")]
 
 
-def test_messages_from_a_killed_sender_survive_a_failed_write() -> None:
+async def test_messages_from_a_killed_sender_survive_a_failed_write() -> None:
     ours, theirs = socket.socketpair()
     sent_by_peer: list[FromWorker] = [Log(f"{n} " + "x" * 500) for n in range(200)]
 
-    async def exchange() -> list[FromWorker]:
-        channel: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
-        await channel.open()
-        theirs.sendall(b"".join(map(pack, sent_by_peer)))
-        theirs.close()
-        channel.send(Stop())  # which fails, so that asyncio closes the socket
-        await asyncio.sleep(0)
-        return [message async for message in channel.messages()]
-
-    assert asyncio.run(exchange()) == sent_by_peer
+    channel: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
+    await channel.open()
+    theirs.sendall(b"".join(map(pack, sent_by_peer)))
+    theirs.close()
+    channel.send(Stop())  # which fails, so that asyncio closes the socket
+    await asyncio.sleep(0)
+    assert [message async for message in channel.messages()] == sent_by_peer
     assert ours.fileno() == -1
 
 

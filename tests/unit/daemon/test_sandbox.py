@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import ast
 import importlib.util
 import os
-import pkgutil
 import re
 import socket
 import subprocess
@@ -16,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo import config, model
+from relevo import config
 from relevo.daemon import mail, sandbox
 from relevo.daemon.components import ROLES, SUPERVISOR_CAPABILITIES
 from relevo.daemon.config.compiler_process import COMPILER
@@ -27,8 +25,6 @@ from relevo.host.processes.landlock import READ
 from tests.forked import in_child
 from tests.sandbox_escape_attempts import attempts, files_in
 
-NOT_COMPILED = ("relevo.config.tools.formatting", "relevo.config.tools.generate_peer_config", "relevo.config.tools.text_edits")
-"""Modules of commands, which no daemon uses."""
 USER = 65533
 """An ordinary user for tests that run as root."""
 
@@ -57,28 +53,18 @@ def inside(role: Role, files: dict[str, Path], victim: int, *, as_user: bool = F
     """Return what an intruder achieves in a process with this role."""
     for module in (*sandbox.CODECS, *role.modules):  # the user may not be able to read them
         importlib.import_module(module)
-    reader, writer = os.pipe()
-    pid = os.fork()
-    if pid == 0:
-        try:
-            if as_user:
-                os.setgroups([])
-                os.setresgid(USER, USER, USER)
-                os.setresuid(USER, USER, USER)
-            done = [f"refused: {each}" for each in confine(role)]
-            wanted = identity(role)
-            done += [f"user {ids}" for ids in ((os.geteuid(), os.getegid()),) if ids != wanted]
-            done += list(attempts(role, files, victim))
-            os.write(writer, "\n".join(done).encode()[:60_000])
-        except BaseException as error:
-            os.write(writer, f"broken: {error!r}".encode())
-        finally:
-            os._exit(0)
-    os.close(writer)
-    with open(reader) as found:
-        text = found.read()
-    os.waitpid(pid, 0)
-    return text.splitlines()
+
+    def confined() -> list[str]:
+        if as_user:
+            os.setgroups([])
+            os.setresgid(USER, USER, USER)
+            os.setresuid(USER, USER, USER)
+        done = [f"refused: {each}" for each in confine(role)]
+        wanted = identity(role)
+        done += [f"user {ids}" for ids in ((os.geteuid(), os.getegid()),) if ids != wanted]
+        return [*done, *attempts(role, files, victim)]
+
+    return in_child(confined)
 
 
 @pytest.mark.parametrize("role", ROLES, ids=lambda role: f"{role.name}-{len(role.capabilities)}")
@@ -98,30 +84,6 @@ def test_attempts_succeed_without_the_sandbox(files: dict[str, Path], victim: in
     monkeypatch.setattr(seccomp, "prepare", lambda *arguments, **named: None)
     found = inside(COMPILER, files, victim)
     assert {"fork", "socket of AF_INET", "socket of AF_UNIX"} <= set(found)
-
-
-def late_imports(module: str) -> set[str]:
-    """Return the modules that a Relevo module imports inside its functions."""
-    found = set()
-    source = importlib.util.find_spec(module)
-    assert source is not None
-    assert source.origin is not None
-    for function in ast.walk(ast.parse(Path(source.origin).read_text())):
-        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
-            for node in ast.walk(function):
-                if isinstance(node, ast.Import):
-                    found |= {each.name for each in node.names}
-                elif isinstance(node, ast.ImportFrom) and node.module is not None:
-                    found.add(node.module)
-    return found
-
-
-def test_compiler_preloads_exactly_its_lazy_imports() -> None:
-    packages = ((config, "relevo.config."), (model, "relevo.model."))
-    names = [each.name for package, prefix in packages for each in pkgutil.walk_packages(package.__path__, prefix)]
-    late = set().union(*(late_imports(name) for name in names if name not in NOT_COMPILED))
-    late |= {"random"}  # imported for the host environment
-    assert late == set(COMPILER.modules)
 
 
 def test_every_role_has_a_user_of_its_own() -> None:
@@ -150,18 +112,14 @@ def test_descriptors_opened_before_the_sandbox_stay_usable(tmp_path: Path) -> No
 
 
 def test_files_granted_to_a_role_are_readable(tmp_path: Path) -> None:
-    (tmp_path / "file").write_text("content")
-    reader, writer = os.pipe()
-    if os.fork() == 0:
+    def confined() -> bytes:
         os.chdir(tmp_path)
         role = Role("test", "", os.geteuid(), "", calls=sandbox.BASE_CALLS | sandbox.IO_CALLS | sandbox.OPEN_CALLS)
         confine(role, ((tmp_path / "file", READ),))
-        os.write(writer, Path("file").read_bytes())
-        os._exit(0)
-    os.close(writer)
-    with open(reader) as found:
-        assert found.read() == "content"
-    os.wait()
+        return Path("file").read_bytes()
+
+    (tmp_path / "file").write_text("content")
+    assert in_child(confined) == b"content"
 
 
 def test_every_used_codec_is_preloaded() -> None:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import os
+import re
 import signal
 import socket
 import time
@@ -168,7 +169,7 @@ def test_replaceable_run_and_state_directories_are_reported(tmp_path: Path) -> N
     with RunningDaemon(tmp_path / "daemon", "") as daemon:
         wait_until(lambda: "Nothing to run yet" in daemon.log(), 30, "the daemon has started")
     assert "other users can replace the state directory" in daemon.log()
-    assert f"the run directory {daemon.run_dir} and take control of the daemon: {tmp_path}/daemon is writable" in daemon.log()
+    assert re.search(f"the run directory {daemon.run_dir} .*: {tmp_path}/daemon is writable", daemon.log())
 
 
 @pytest.mark.parametrize("writable", ["owner", "mode", "sticky"])
@@ -179,7 +180,7 @@ def test_no_use_runs_a_script_through_a_link_that_another_user_replaces(director
             os.chown(directory / use, NOBODY, NOBODY)
         else:
             (directory / use).chmod(0o1777 if writable == "sticky" else 0o777)
-    cause = "/link is a symbolic link that a user other than root can" if writable == "sticky" else " is writable by users other"
+    cause = "/link is a symbolic link" if writable == "sticky" else " is writable by users other"
 
     def not_rejected(text: str) -> list[str]:
         return [use for use in USES if f"{directory}/{use}{cause}" not in text]

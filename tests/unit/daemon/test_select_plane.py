@@ -75,7 +75,7 @@ async def test_ebpf_is_not_selected_if_the_firewall_needs_a_rejected_program(
     denying = replace(SERVED, global_defs=GlobalDefs(deny_file="/dev/null"))
     selector = PlaneSelector(tmp_path, FakeReporter())
     choice = await selector.choose(denying)
-    assert (choice.name, "it would bypass the host's firewall: tc.bpf.o" in choice.reason) == (name, name != "ebpf")
+    assert (choice.name, "firewall: tc.bpf.o" in choice.reason) == (name, name != "ebpf")
     assert selection.choose(denying, selector.refused).name == name
 
 

@@ -38,12 +38,15 @@ def test_only_overrides_with_keep_survive_a_restart(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_stored_override_of_a_removed_server_is_dropped(tmp_path: Path) -> None:
+@pytest.mark.parametrize("at_start", [True, False])
+def test_stored_override_of_a_removed_server_is_dropped_and_does_not_return(tmp_path: Path, at_start: bool) -> None:
     daemon = Daemon(tmp_path, 1, 2)
     daemon.report("10.0.0.2", "maint", keep=True)
-    assert Daemon(tmp_path, 1).overrides.active == ()
-    daemon.overrides.configure(configuration(1))
-    assert daemon.passed == ()
+    if at_start:
+        assert Daemon(tmp_path, 1).overrides.active == ()
+    else:
+        daemon.overrides.configure(configuration(1))
+        assert daemon.passed == ()
     assert Daemon(tmp_path, 1, 2).overrides.active == ()
 
 
@@ -116,12 +119,6 @@ def test_unknown_server_error_lists_the_available_ones(tmp_path: Path) -> None:
         daemon.report("10.0.0.9", "drain")
     with pytest.raises(ControlError, match="invalid weight: expected 0 to 65535"):
         daemon.report("10.0.0.1", "weight", weight=70_000)
-
-
-def test_override_dropped_at_startup_does_not_return(tmp_path: Path) -> None:
-    Daemon(tmp_path, 1, 2).report("10.0.0.2", "maint", keep=True)
-    assert Daemon(tmp_path, 1).overrides.active == ()
-    assert Daemon(tmp_path, 1, 2).overrides.active == ()
 
 
 def test_daemon_without_virtual_servers_preserves_stored_overrides(tmp_path: Path) -> None:

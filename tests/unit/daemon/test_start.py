@@ -80,7 +80,7 @@ def test_early_signals_and_commands_are_handled_once_the_daemon_is_ready(tmp_pat
         for number in (signal.SIGHUP, signal.SIGUSR1):
             os.kill(daemon.pid, number)
         with following("status", "--run-dir", daemon.run_dir) as lines:
-            with pytest.raises(NoResponse, match=r"no response from the daemon at .*: timed out"):
+            with pytest.raises(NoResponse, match="timed out"):
                 send_request(daemon.run_dir, schema.Status(), timeout_s=0.4)
             (tmp_path / "go").touch()
             wait_until(lambda: any("data plane memory" in line for line in lines()), 30, "the answer")

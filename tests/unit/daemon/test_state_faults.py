@@ -33,8 +33,8 @@ from relevo.model import ServerMode
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from tests.conftest import program, shell
-from tests.forked import in_child
 from tests.support.waiting import wait_until
+from tests.unit.file_system import in_own_process
 from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, real_server, serves
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
@@ -236,63 +236,57 @@ def assert_nothing_lost_or_repeated(daemon: RunningDaemon) -> None:
 
 
 @pytest.mark.parametrize("fault", ["read-only", full("full")])
+@in_own_process
 def test_restart_during_a_write_fault_loses_and_repeats_nothing(tmp_path: Path, fault: str) -> None:
-    def scenario() -> None:
-        node, (begin, end) = Node(tmp_path), WRITE_FAULTS[fault]
-        node.populate()
-        with node.run(2) as daemon:
-            begin(node)
-            change_everything(node, daemon)
-        node.server_list.unlink()
-        with node.run(4) as daemon:
-            wait_for_problem(daemon, Kind.STATE_NOT_SAVED)
-            assert_nothing_lost_or_repeated(daemon)
-            end(node)
-            wait_for_problem(daemon, Kind.STATE_NOT_SAVED, is_raised=False)
-
-    in_child(scenario)
+    node, (begin, end) = Node(tmp_path), WRITE_FAULTS[fault]
+    node.populate()
+    with node.run(2) as daemon:
+        begin(node)
+        change_everything(node, daemon)
+    node.server_list.unlink()
+    with node.run(4) as daemon:
+        wait_for_problem(daemon, Kind.STATE_NOT_SAVED)
+        assert_nothing_lost_or_repeated(daemon)
+        end(node)
+        wait_for_problem(daemon, Kind.STATE_NOT_SAVED, is_raised=False)
 
 
 @pytest.mark.parametrize("fault", WRITE_FAULTS)
 @pytest.mark.full
+@in_own_process
 def test_state_is_written_when_a_write_fault_ends(tmp_path: Path, fault: str) -> None:
-    def scenario() -> None:
-        node, (begin, end) = Node(tmp_path), WRITE_FAULTS[fault]
-        node.populate()
-        begin(node)
-        with node.run(2) as daemon:
-            change_everything(node, daemon)
-            end(node)
-            wait_for_problem(daemon, Kind.STATE_NOT_SAVED, is_raised=False)
-            assert not [*(tmp_path / "run" / "unsaved-state").iterdir(), *node.state.rglob("*.stale")]
-        node.server_list.unlink()
-        node.reboot()
-        with node.run(4) as daemon:
-            assert_nothing_lost_or_repeated(daemon)
-
-    in_child(scenario)
+    node, (begin, end) = Node(tmp_path), WRITE_FAULTS[fault]
+    node.populate()
+    begin(node)
+    with node.run(2) as daemon:
+        change_everything(node, daemon)
+        end(node)
+        wait_for_problem(daemon, Kind.STATE_NOT_SAVED, is_raised=False)
+        assert not [*(tmp_path / "run" / "unsaved-state").iterdir(), *node.state.rglob("*.stale")]
+    node.server_list.unlink()
+    node.reboot()
+    with node.run(4) as daemon:
+        assert_nothing_lost_or_repeated(daemon)
 
 
 @pytest.mark.full
+@in_own_process
 def test_stale_files_are_not_used_after_a_reboot_with_a_full_disk(tmp_path: Path) -> None:
-    def scenario() -> None:
-        node = Node(tmp_path)
-        node.populate()
-        with node.run(2) as daemon:
-            node.fill()
-            change_everything(node, daemon)
-            for _ in range(20):  # the last page of the event file has room for some events
-                daemon.request(schema.Reload())
-        node.server_list.unlink()
-        node.reboot()
-        with node.run(4) as daemon:
-            wait_for_problem(daemon, Kind.OVERRIDES_LOST)
-            assert (overridden(daemon), discovered(daemon)) == (set(), [set()] * 2)
-            assert "had crashed" not in event_states(daemon)
-            with pytest.raises(ControlError, match="the disk was full"):
-                weight_after_rollback(daemon)
-
-    in_child(scenario)
+    node = Node(tmp_path)
+    node.populate()
+    with node.run(2) as daemon:
+        node.fill()
+        change_everything(node, daemon)
+        for _ in range(20):  # the last page of the event file has room for some events
+            daemon.request(schema.Reload())
+    node.server_list.unlink()
+    node.reboot()
+    with node.run(4) as daemon:
+        wait_for_problem(daemon, Kind.OVERRIDES_LOST)
+        assert (overridden(daemon), discovered(daemon)) == (set(), [set()] * 2)
+        assert "had crashed" not in event_states(daemon)
+        with pytest.raises(ControlError, match="the disk was full"):
+            weight_after_rollback(daemon)
 
 
 # -- damaged files --------------------------------------------------------------------------------------------------------
@@ -341,60 +335,56 @@ def assert_kept_and_reported(daemon: RunningDaemon, damaged: dict[Path, bytes]) 
     ],
     ids=lambda value: value if isinstance(value, str) else value[0].name if len(value) == 1 else "all",
 )
+@in_own_process
 def test_file_that_is_damaged_at_the_start_is_kept_and_its_rest_is_used(
     tmp_path: Path, names: tuple[StateName, ...], damage: str
 ) -> None:
-    def scenario() -> None:
-        node = Node(tmp_path)
-        files = files_of_every_kind(node)
-        damaged = {files[name]: DAMAGES[damage](files[name].read_bytes()) for name in names}
-        for path, content in damaged.items():
-            path.write_bytes(content)
-        with node.run(2) as daemon:  # each damage is in the last entry of its file
-            assert overridden(daemon) == ({A} if StateName.OVERRIDES in names else {A, B})
-            assert discovered(daemon) == [{LISTED}, set() if StateName.DISCOVERED in names else {LISTED}]
-            assert event_states(daemon).count("started") == 2
-            deliver_alerts(daemon)
-            assert count_alerts("pending") == 2 - (StateName.PENDING_ALERTS in names)
-            assert count_alerts("unsaved") == 2 - (StateName.UNSAVED_QUEUE in names)
-            assert count_alerts("An alert that was damaged") == (StateName.ALERT_QUEUE in names)
-            assert (count_alerts(TEST_ALERT), count_alerts("queued")) == (3, StateName.ALERT_QUEUE not in names)
-            if StateName.ROLLBACK_INDEX in names:
-                with pytest.raises(ControlError, match=r"index\.json was damaged"):
-                    weight_after_rollback(daemon)
-                daemon.reload(node.configuration(3))
-            assert weight_after_rollback(daemon) == (2 if StateName.ROLLBACK_INDEX in names else 1)
-            assert_kept_and_reported(daemon, damaged)
-
-    in_child(scenario)
+    node = Node(tmp_path)
+    files = files_of_every_kind(node)
+    damaged = {files[name]: DAMAGES[damage](files[name].read_bytes()) for name in names}
+    for path, content in damaged.items():
+        path.write_bytes(content)
+    with node.run(2) as daemon:  # each damage is in the last entry of its file
+        assert overridden(daemon) == ({A} if StateName.OVERRIDES in names else {A, B})
+        assert discovered(daemon) == [{LISTED}, set() if StateName.DISCOVERED in names else {LISTED}]
+        assert event_states(daemon).count("started") == 2
+        deliver_alerts(daemon)
+        assert count_alerts("pending") == 2 - (StateName.PENDING_ALERTS in names)
+        assert count_alerts("unsaved") == 2 - (StateName.UNSAVED_QUEUE in names)
+        assert count_alerts("An alert that was damaged") == (StateName.ALERT_QUEUE in names)
+        assert (count_alerts(TEST_ALERT), count_alerts("queued")) == (3, StateName.ALERT_QUEUE not in names)
+        if StateName.ROLLBACK_INDEX in names:
+            with pytest.raises(ControlError, match=r"index\.json was damaged"):
+                weight_after_rollback(daemon)
+            daemon.reload(node.configuration(3))
+        assert weight_after_rollback(daemon) == (2 if StateName.ROLLBACK_INDEX in names else 1)
+        assert_kept_and_reported(daemon, damaged)
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.full
+@in_own_process
 def test_files_that_are_damaged_while_running_are_kept_and_restored(tmp_path: Path, damage: str) -> None:
-    def scenario() -> None:
-        node = Node(tmp_path)
-        files = files_of_every_kind(node)
-        originals = {path: path.read_bytes() for path in files.values()}
-        with node.run(2) as daemon:
-            wait_until(lambda: not files[StateName.PENDING_ALERTS].exists() and not files[StateName.UNSAVED_QUEUE].exists(), 30)
-            damaged = {path: DAMAGES[damage](content) for path, content in originals.items()}
-            with suspended(daemon.pid):  # otherwise the daemon could append an event to a half-written file
-                for path, content in damaged.items():
-                    path.write_bytes(content)
-            wait_for_problem(daemon, Kind.STATE_NOT_READ)
-            daemon.request(schema.Reload())
-            deliver_alerts(daemon)
-            assert_kept_and_reported(daemon, damaged)
-            for path in damaged:
-                Path(f"{path}.damaged").unlink()
-            wait_for_problem(daemon, Kind.STATE_NOT_READ, is_raised=False)
-        with node.run(2) as daemon:
-            assert (overridden(daemon), discovered(daemon)) == ({A, B}, [{LISTED}] * 2)
-            assert weight_after_rollback(daemon) == 1
-        assert not list(node.state.rglob("*.damaged"))
-
-    in_child(scenario)
+    node = Node(tmp_path)
+    files = files_of_every_kind(node)
+    originals = {path: path.read_bytes() for path in files.values()}
+    with node.run(2) as daemon:
+        wait_until(lambda: not files[StateName.PENDING_ALERTS].exists() and not files[StateName.UNSAVED_QUEUE].exists(), 30)
+        damaged = {path: DAMAGES[damage](content) for path, content in originals.items()}
+        with suspended(daemon.pid):  # otherwise the daemon could append an event to a half-written file
+            for path, content in damaged.items():
+                path.write_bytes(content)
+        wait_for_problem(daemon, Kind.STATE_NOT_READ)
+        daemon.request(schema.Reload())
+        deliver_alerts(daemon)
+        assert_kept_and_reported(daemon, damaged)
+        for path in damaged:
+            Path(f"{path}.damaged").unlink()
+        wait_for_problem(daemon, Kind.STATE_NOT_READ, is_raised=False)
+    with node.run(2) as daemon:
+        assert (overridden(daemon), discovered(daemon)) == ({A, B}, [{LISTED}] * 2)
+        assert weight_after_rollback(daemon) == 1
+    assert not list(node.state.rglob("*.damaged"))
 
 
 @contextlib.contextmanager

@@ -100,6 +100,13 @@ def test_damage_is_found_before_a_change_hides_it(store, tmp_path, operation):
     assert [(tmp_path / name).read_bytes() for name in (OLDER, f"{OLDER}.damaged")] == [b"1\n", b"{"]
 
 
+@pytest.mark.parametrize(("limit", "rotates"), [(2, True), (3, False)])
+def test_file_is_rotated_at_its_limit(store, tmp_path, limit, rotates):
+    store.append(LINES, b"1\n")
+    store.rotate(LINES, OLDER, limit)
+    assert (tmp_path / OLDER).exists() is rotates
+
+
 @pytest.mark.parametrize("pending", [LINES, OLDER])
 def test_files_are_not_rotated_while_a_change_is_pending(store, tmp_path, pending):
     store.write(LINES, b"1\n")
@@ -119,8 +126,9 @@ def test_failed_writes_share_one_problem_and_one_timer(store, tmp_path, reports,
         ((delay_s, retry),) = timers
         retry()
     assert (delay_s, len(timers), len(reports)) == (5, 2, 1)
-    retry()
-    assert reports[-1] == ClearProblem(Kind.STATE_NOT_SAVED, "state directory")
+    with patch("os.fsync") as fsync:
+        retry()
+    assert (reports[1:], fsync.called) == ([ClearProblem(Kind.STATE_NOT_SAVED, "state directory")], True)
     assert [(tmp_path / name).read_bytes() for name in (DOCUMENT, LINES)] == [b"1", b"2\n"]
 
 

@@ -11,6 +11,7 @@ import socket
 import urllib.request
 from pathlib import Path
 from typing import NoReturn
+from unittest.mock import Mock
 
 import pytest
 
@@ -56,14 +57,11 @@ def test_source_uses_no_optional_name_of_the_standard_library() -> None:
 def test_workers_and_scripts_are_supervised_without_the_optional_functions(
     kernel_has_pidfds: bool, tmp_path: Path, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def not_implemented(_: int) -> NoReturn:
-        raise OSError(errno.ENOSYS, "Function not implemented")
-
     for name in dir(os):
         if re.fullmatch(OPTIONAL, f"os.{name}", re.VERBOSE):
             monkeypatch.delattr(os, name)
     if not kernel_has_pidfds:
-        monkeypatch.setattr(libc, "pidfd_open", not_implemented)
+        monkeypatch.setattr(libc, "pidfd_open", Mock(side_effect=OSError(errno.ENOSYS, "Function not implemented")))
     (port,) = free_ports(1)
     with RunningDaemon(tmp_path, f"web {{\nlisten 127.0.0.1 {port}\n}}\n" + SCRIPT + instance(served_port, TRACK)) as daemon:
         killed = pid_of(daemon.wait_for_state("MASTER"), "vrrp")

@@ -8,6 +8,7 @@ import signal
 import socket
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -34,6 +35,7 @@ from tests.support.waiting import async_wait_until
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 
 SERVER = RealServer(endpoint=Endpoint("10.0.0.1", 80))
+SERVICE = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
 BURST = 600
 
 
@@ -94,15 +96,14 @@ async def test_sigint_stops_the_daemon_unless_it_is_ignored(tmp_path: Path, igno
 
 
 async def test_reload_removes_a_server_before_its_maint_override(tmp_path: Path) -> None:
-    service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
-    previous = Configuration(virtual_servers=(service,))
-    new = Configuration(virtual_servers=(msgspec.structs.replace(service, real_servers=()),))
+    previous = Configuration(virtual_servers=(SERVICE,))
+    new = Configuration(virtual_servers=(msgspec.structs.replace(SERVICE, real_servers=()),))
 
     supervisor = supervisor_in(tmp_path, previous)
     supervisor.starting = False
     component, process = balancer_of(supervisor), FakeProcess()
     component.process = process.as_process()
-    component.overrides.active = (ServerOverride(service.name, str(SERVER.endpoint), ServerMode.MAINT, 0, False),)
+    component.overrides.active = (ServerOverride(SERVICE.name, str(SERVER.endpoint), ServerMode.MAINT, 0, False),)
     reload = asyncio.create_task(supervisor._apply(new))
     await asyncio.sleep(0)
     process.requests.resolve_all(ReloadSteps(1))
@@ -112,8 +113,7 @@ async def test_reload_removes_a_server_before_its_maint_override(tmp_path: Path)
 
 async def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The web process may have a client that is waiting for the reload to finish."""
-    service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
-    served = Configuration(virtual_servers=(service,))
+    served = Configuration(virtual_servers=(SERVICE,))
     supervisor = supervisor_in(tmp_path, served)
     supervisor.starting = False
     component, process, replaced = balancer_of(supervisor), FakeProcess(), asyncio.Event()
@@ -175,15 +175,12 @@ async def test_stop_completes_despite_errors_and_removes_the_vips(
 ) -> None:
     given_up: list[str] = []
 
-    async def fail() -> None:
-        raise OSError("the disk is gone")
-
     supervisor = supervisor_in(tmp_path)
     vrrp = supervisor.find(VrrpComponent)
     vrrp._placed = frozenset({(1, "192.0.2.1", 32)})  # left by a VRRP process that was killed
     monkeypatch.setattr(vrrp, "on_give_up", lambda: given_up.append("vrrp"))
     if fails:
-        monkeypatch.setattr(supervisor.find(TrackersComponent), "shutdown", fail)
+        monkeypatch.setattr(supervisor.find(TrackersComponent), "shutdown", AsyncMock(side_effect=OSError))
     assert await _stopped(supervisor) == (EXIT_FAILED if fails else 0)
     assert given_up == ["vrrp"]
 
@@ -210,12 +207,10 @@ async def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path,
 
 
 async def test_pid_file_is_removed_even_if_draining_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fail() -> None:
-        raise OSError("no")
 
     supervisor = supervisor_in(tmp_path, pid_files={"main": tmp_path / "pid"})
     (tmp_path / "pid").write_text(f"{os.getpid()}\n")
-    monkeypatch.setattr(balancer_of(supervisor), "prepare_stop", fail)
+    monkeypatch.setattr(balancer_of(supervisor), "prepare_stop", AsyncMock(side_effect=OSError))
     assert await _stopped(supervisor) == EXIT_FAILED
     assert not (tmp_path / "pid").exists()
 
@@ -239,8 +234,5 @@ async def test_reload_event_counts_and_lists_the_changes(tmp_path: Path) -> None
     changes = differences(Configuration(), Configuration(global_defs=GlobalDefs(router_id="new")))
     supervisor._report_reloaded(Reloaded(changes=changes), "file")
     (event,) = supervisor.history_store.history.latest(9)
-    assert (event.kind, event.state, event.why) == (
-        "reload",
-        "done",
-        Reason(ReasonKind.RELOADED, ("1", "0", '~ global_defs router_id: "" → new')),
-    )
+    assert (event.kind, event.state) == ("reload", "done")
+    assert event.why == Reason(ReasonKind.RELOADED, ("1", "0", '~ global_defs router_id: "" → new'))

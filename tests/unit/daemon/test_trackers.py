@@ -50,7 +50,7 @@ async def test_script_that_becomes_insecure_is_not_run_and_keeps_its_status(monk
     await async_wait_until(lambda: daemon.news, 10)
 
     directory.chmod(0o777)
-    await async_wait_until(lambda: any(f"{directory} is writable by users other than root" in line for line in daemon.lines), 10)
+    await async_wait_until(lambda: any(f"{directory} is writable" in line for line in daemon.lines), 10)
     write_script(directory / "check", "exit 1")
     await asyncio.sleep(0.1)
     assert [observation.value for observation in daemon.news] == [1]

@@ -4,7 +4,6 @@ import asyncio
 import mmap
 import os
 import signal
-import socket
 import time
 from functools import partial
 
@@ -15,7 +14,6 @@ from relevo.daemon.child_process import Process, wait_for_exit
 from relevo.daemon.ipc_channel import AsyncChannel
 from relevo.daemon.ipc_messages import Stop
 from relevo.daemon.watchdog import Watchdog
-from relevo.host.processes import systemd
 from tests.support.waiting import async_wait_until
 
 
@@ -115,19 +113,3 @@ async def test_pause_of_worker_and_supervisor_kills_nothing(monkeypatch):
     process.kill()
     await asyncio.gather(tasks[0], wait_for_exit(process.pid))
     assert dog.kill_reason == ""
-
-
-@pytest.mark.parametrize("is_ours", [True, False])
-async def test_systemd_watchdog_is_fed_only_by_the_process_that_it_watches(is_ours, tmp_path, monkeypatch):
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
-        manager.bind(address := f"\0{tmp_path.name}-{os.getpid()}")
-        monkeypatch.setenv("NOTIFY_SOCKET", f"@{address[1:]}")
-        monkeypatch.setenv("WATCHDOG_USEC", "150000")
-        monkeypatch.setenv("WATCHDOG_PID", str(os.getpid() if is_ours else 1))
-        systemd.feed_watchdog()
-        if is_ours:
-            async with asyncio.timeout(10):
-                assert [await asyncio.get_running_loop().sock_recv(manager, 64) for _ in range(3)] == [b"WATCHDOG=1"] * 3
-        else:
-            with pytest.raises(BlockingIOError):
-                manager.recv(64)

@@ -30,10 +30,17 @@ from relevo.node.vrrp.effects import GroupChanged
 from relevo.node.vrrp.inputs import PlaneFailing, Synced
 from relevo.observe.event_history import EventKind, EventState
 from tests.support.waiting import async_wait_until
-from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, fail_first_fork
 from tests.unit.virtual_time import on_virtual_clock
 
 ONE_INSTANCE = Configuration(vrrp_instances=(VrrpInstance(name="VI", interface="lo", virtual_router_id=1),))
+
+
+@pytest.fixture
+def daemon(tmp_path: Path) -> FakeDaemon:
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration = ONE_INSTANCE
+    return daemon
 
 
 def test_fork_does_not_disturb_running_commands(tmp_path: Path) -> None:
@@ -94,17 +101,13 @@ def send_and_wait(data: bytes, sock: socket.socket) -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1", pack(Synced(True))])
-def test_worker_that_sends_an_invalid_message_is_killed(data: bytes) -> None:
+@pytest.mark.time_limit(10)
+async def test_worker_that_sends_an_invalid_message_is_killed(data: bytes) -> None:
     """This includes another worker's message type, which means that the worker is compromised."""
     errors: list[str] = []
-
-    async def work() -> int:
-        process = Process(partial(send_and_wait, data), "lies", FromWorker)
-        async with asyncio.timeout(10):
-            await process.listen(errors.append, lambda operation, error: errors.append(f"{operation}: {error}"))
-            return await wait_for_exit(process.pid)
-
-    assert asyncio.run(work()) == -9
+    process = Process(partial(send_and_wait, data), "lies", FromWorker)
+    await process.listen(errors.append, lambda operation, error: errors.append(f"{operation}: {error}"))
+    assert await wait_for_exit(process.pid) == -9
     assert "killed after sending an invalid message" in errors[0]
     assert data != pack(Synced(True)) or "Synced" in errors[0]
 
@@ -126,38 +129,25 @@ def test_message_handler_error_is_logged_and_the_next_message_is_processed(tmp_p
     assert len(received) == 2
 
 
-async def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fork_failure_suspends_the_worker_and_is_retried(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its VIPs are not left in place without adverts, and the daemon still retries the start."""
-    real, refused = child_process.fork_connected, []
 
-    def refuse_once(*how: Any) -> Any:
-        if not refused:
-            refused.append(how)
-            raise BlockingIOError(11, "Resource temporarily unavailable")
-        return real(*how)
-
-    daemon = FakeDaemon(tmp_path)
-    daemon.configuration = ONE_INSTANCE
     component = VrrpComponent(daemon)
-    monkeypatch.setattr(child_process, "fork_connected", refuse_once)
+    fail_first_fork(monkeypatch)
     monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
     monkeypatch.setattr(component, "entry_point", lambda: lambda sock: signal.pause())
     component.start()
     assert daemon.news[0] == WorkerGivenUp("vrrp")
-    async with asyncio.timeout(10):
-        while component.process is None:
-            await asyncio.sleep(0.01)
-        daemon.stopping = True
-        component.process.kill()
-        await component.process.ended.wait()
+    await async_wait_until(lambda: component.process is not None, 10)
+    daemon.stopping = True
+    component.process.kill()
+    await asyncio.wait_for(component.process.ended.wait(), 10)
 
 
-async def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_restart_is_not_recorded_as_restarted(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: Any) -> Any:
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
-    daemon = FakeDaemon(tmp_path)
-    daemon.configuration = ONE_INSTANCE
     component = VrrpComponent(daemon)
     component.process = FakeProcess().as_process()
     component._ready = True
@@ -168,9 +158,7 @@ async def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monke
     assert [event.state for event in daemon.history_store.history.latest(10)] == []
 
 
-async def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    daemon = FakeDaemon(tmp_path)
-    daemon.configuration = ONE_INSTANCE
+async def test_unneeded_worker_is_not_replaced(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     component = VrrpComponent(daemon)
     monkeypatch.setattr(component, "entry_point", lambda: lambda sock: sock.recv(1))
     component.start()
@@ -207,36 +195,25 @@ async def test_reload_supersedes_the_pending_retry_of_a_failed_worker(
     assert [component.process] == (started if needed else [None])
 
 
-def test_worker_exit_is_handled_after_its_last_messages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.time_limit(10)
+async def test_worker_exit_is_handled_after_its_last_messages(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     count, received = 20_000, []
-
-    def send_many(sock: socket.socket) -> None:
-        sock.sendall(pack(GroupChanged("VG", "MASTER")) * count)
-
-    async def work() -> int:
-        daemon = FakeDaemon(tmp_path)
-        daemon.configuration = ONE_INSTANCE
-        component = VrrpComponent(daemon)
-        lost = asyncio.get_running_loop().create_future()
-        monkeypatch.setattr(component, "entry_point", lambda: send_many)
-        monkeypatch.setattr(component, "handle_message", received.append)
-        monkeypatch.setattr(component, "on_death", lambda: lost.set_result(len(received)))
-        monkeypatch.setattr(component, "_replace", lambda *_: None)
-        component.start()
-        async with asyncio.timeout(10):
-            return int(await lost)
-
-    assert asyncio.run(work()) == count
+    component = VrrpComponent(daemon)
+    lost = asyncio.get_running_loop().create_future()
+    monkeypatch.setattr(component, "entry_point", lambda: lambda sock: sock.sendall(pack(GroupChanged("VG", "MASTER")) * count))
+    monkeypatch.setattr(component, "handle_message", received.append)
+    monkeypatch.setattr(component, "on_death", lambda: lost.set_result(len(received)))
+    monkeypatch.setattr(component, "_replace", lambda *_: None)
+    component.start()
+    assert await lost == count
 
 
 @pytest.fixture
-def supervised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> VrrpComponent:
+def supervised(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> VrrpComponent:
     """A component whose simulated workers exit with status 3 when they are killed."""
     exits: asyncio.Queue[int] = asyncio.Queue()
     monkeypatch.setattr(worker_component, "wait_for_exit", lambda _: exits.get())
     monkeypatch.setattr(worker_component, "describe_exit", "exited with {}".format)
-    daemon = FakeDaemon(tmp_path)
-    daemon.configuration = ONE_INSTANCE
     daemon.history_store = Mock()
     component = VrrpComponent(daemon)
     component.watchdog = Mock(watch=AsyncMock(), kill_reason="", hung_s=0.0)

@@ -18,18 +18,16 @@ LOGGED = [Log("connection sync: this node may be missing connections"), SyncChan
 
 
 @pytest.mark.parametrize(("role", "later"), [(SyncRole.MASTER, []), (SyncRole.BACKUP, LOGGED)])
-def test_loss_of_sync_is_logged_only_on_a_backup(monkeypatch: pytest.MonkeyPatch, role: SyncRole, later: list[Any]) -> None:
+async def test_loss_of_sync_is_logged_only_on_a_backup(monkeypatch: pytest.MonkeyPatch, role: SyncRole, later: list[Any]) -> None:
     monkeypatch.setattr(connection_sync, "TAKEOVER_S", 0)
     sent: list[object] = []
     plane = AsyncMock()
     plane.sync_state.return_value = SyncState(roles=(role,), in_sync=False)
 
-    async def lose_sync() -> None:
-        await connection_sync.SyncControl(plane, sent.append).configure(None)
-        _, report = plane.synchronise.call_args.args
-        report(False)
-        assert sent == [Synced(False)]
-        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
-
-    asyncio.run(lose_sync())
+    before = asyncio.all_tasks()
+    await connection_sync.SyncControl(plane, sent.append).configure(None)
+    _, report = plane.synchronise.call_args.args
+    report(False)
+    assert sent == [Synced(False)]
+    await asyncio.gather(*asyncio.all_tasks() - before)
     assert sent[1:] == later

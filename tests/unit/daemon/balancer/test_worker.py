@@ -66,6 +66,7 @@ from relevo.planes.memory import MemoryPlane
 from relevo.planes.refusals import Kind, Refusal
 from relevo.reload.steps.balancer import BalancerBefore
 from relevo.speakers.base import SpeakerState
+from tests.forked import in_child
 from tests.sim import writer_cluster
 from tests.support.waiting import async_wait_until
 from tests.unit.virtual_time import on_virtual_clock
@@ -76,14 +77,27 @@ SERVICE = VirtualServer(
 
 
 class FakeChannel:
-    def __init__(self) -> None:
+    """Delivers the ``incoming`` messages, and then stays open."""
+
+    def __init__(self, *incoming: Any) -> None:
+        self.incoming = incoming
         self.sent: list[Any] = []
+        self.open, self.drain = AsyncMock(), AsyncMock()
 
     def send(self, message: Any) -> None:
         self.sent.append(message)
 
+    async def messages(self) -> AsyncIterator[Any]:
+        for message in self.incoming:
+            yield message
+        await asyncio.Event().wait()
+
     def answers(self) -> list[ReloadSteps]:
         return [each for each in self.sent if isinstance(each, ReloadSteps)]
+
+
+def new_worker(channel: Any = None, plane: MemoryPlane | None = None) -> BalancerWorker:
+    return BalancerWorker(Start(Configuration()), channel or FakeChannel(), plane or MemoryPlane(), bytearray(SIZE))
 
 
 def pending_reload(number: int, before: BalancerBefore, effects: list[Any]) -> PendingReload:
@@ -94,7 +108,7 @@ def pending_reload(number: int, before: BalancerBefore, effects: list[Any]) -> P
 async def reload(plane: MemoryPlane) -> ReloadSteps:
     """Reload a balancer with its first service, and return its response."""
     channel = FakeChannel()
-    worker = BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE))
+    worker = new_worker(channel, plane)
     before = BalancerBefore(worker.balancer.services)
     effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
     worker._reload = pending_reload(7, before, effects)
@@ -104,69 +118,38 @@ async def reload(plane: MemoryPlane) -> ReloadSteps:
     return channel.answers()[0]
 
 
-def test_reload_reports_its_steps() -> None:
-    result = asyncio.run(reload(MemoryPlane()))
+async def test_reload_reports_its_steps() -> None:
+    result = await reload(MemoryPlane())
     assert (result.number, result.error) == (7, "")
     assert [step.do for step in result.steps] == [StepAction.ADD_SERVICE, StepAction.ADD_SERVER, StepAction.CHANGE_QUORUM]
 
 
-def test_data_plane_failure_is_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fail(*_: object) -> None:
-        raise PlaneError("the plane is gone")
-
+async def test_data_plane_failure_is_reported_immediately() -> None:
     plane = MemoryPlane()
-    monkeypatch.setattr(plane, "apply", fail)
-    result = asyncio.run(reload(plane))
+    plane.apply = AsyncMock(side_effect=PlaneError("the plane is gone"))
+    result = await reload(plane)
     assert (result.number, result.error) == (7, "cannot update the data plane: the plane is gone")
 
 
-class BadMessageChannel(FakeChannel):
-    """A channel that delivers a message that cannot be processed."""
-
-    async def open(self) -> None:
-        pass
-
-    async def drain(self) -> None:
-        pass
-
-    async def messages(self) -> AsyncIterator[Any]:
-        yield Reload(7, cast(Any, None))
+async def run(channel: FakeChannel, plane: MemoryPlane | None = None) -> None:
+    await asyncio.wait_for(new_worker(channel, plane).run([], CheckFiles()), 10)
 
 
-def run(channel: BadMessageChannel, plane: MemoryPlane) -> None:
-    async def work() -> None:
-        async with asyncio.timeout(10):
-            await BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE)).run([], CheckFiles())
-
-    asyncio.run(work())
-
-
-class IdleChannel(BadMessageChannel):
-    """A channel that delivers no messages."""
-
-    async def messages(self) -> AsyncIterator[Any]:
-        await asyncio.Event().wait()
-        yield
-
-
-def test_worker_exits_if_the_reconcile_task_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail() -> None:
-        raise OSError("an unexpected error")
-
-    monkeypatch.setattr(libc, "freeze_and_trim_memory", fail)
+async def test_worker_exits_if_the_reconcile_task_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(libc, "freeze_and_trim_memory", Mock(side_effect=OSError("an unexpected error")))
     with pytest.raises(OSError, match="unexpected error"):
-        run(IdleChannel(), MemoryPlane())
+        await run(FakeChannel())
 
 
-def test_worker_exits_if_a_message_cannot_be_processed() -> None:
+async def test_worker_exits_if_a_message_cannot_be_processed() -> None:
     with pytest.raises(AttributeError):
-        run(BadMessageChannel(), MemoryPlane())
+        await run(FakeChannel(Reload(7, cast(Any, None))))
 
 
-def test_stop_waits_for_a_pending_kernel_call_before_closing_the_plane(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stop_waits_for_a_pending_kernel_call_before_closing_the_plane(monkeypatch: pytest.MonkeyPatch) -> None:
     plane, entered, result = MemoryPlane(), asyncio.Event(), list[str]()
 
-    class Stopping(BadMessageChannel):
+    class Stopping(FakeChannel):
         async def messages(self) -> AsyncIterator[Any]:
             await entered.wait()
             yield Stop(PlaneAtStop.KEEP)
@@ -184,7 +167,7 @@ def test_stop_waits_for_a_pending_kernel_call_before_closing_the_plane(monkeypat
 
     monkeypatch.setattr(plane, "observe", observe)
     monkeypatch.setattr(plane, "close", close)
-    run(Stopping(), plane)
+    await run(Stopping(), plane)
     assert result == ["the kernel's answer", "closed"]
 
 
@@ -192,28 +175,18 @@ def test_stop_waits_for_a_pending_kernel_call_before_closing_the_plane(monkeypat
 def test_capabilities_are_dropped_even_if_the_plane_cannot_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
     """The process keeps its user, because opening the data plane later needs root's files."""
     role = ROLES["memory"]
-    reader, writer = os.pipe()
-    ours, theirs = socket.socketpair()
 
-    def refuse(self: MemoryPlane, owner: tuple[int, int]) -> None:
-        raise PlaneError("no")
+    monkeypatch.setattr(MemoryPlane, "prepare", Mock(side_effect=PlaneError("no")))
+    monkeypatch.setattr(BalancerWorker, "run", started := AsyncMock())
 
-    async def report(worker: BalancerWorker, limitations: list[str], _: object) -> None:
-        os.write(writer, f"{libc.effective_capabilities()} {'; '.join(limitations)}".encode())
-
-    pid = os.fork()
-    if pid == 0:
-        monkeypatch.setattr(MemoryPlane, "prepare", refuse)
-        monkeypatch.setattr(BalancerWorker, "run", report)
+    def serve_and_report() -> tuple[int, list[str]]:
+        _, theirs = socket.socketpair()
         serve(Start(Configuration()), MemoryPlane(), bytearray(SIZE), theirs)
-        os._exit(0)
-    os.close(writer)
-    with open(reader) as result:
-        capabilities, _, limitations = result.read().partition(" ")
-    os.waitpid(pid, 0)
-    ours.close()
-    assert int(capabilities) == sum(1 << number for number in role.capabilities)
-    assert limitations == "no: the balancer process keeps its user and file access so that it can retry"
+        return libc.effective_capabilities(), started.call_args.args[0]
+
+    capabilities, limitations = in_child(serve_and_report)
+    assert capabilities == sum(1 << number for number in role.capabilities)
+    assert limitations == ["no: the balancer process keeps its user and file access so that it can retry"]
 
 
 @pytest.mark.parametrize("reloads", [True, False])
@@ -223,7 +196,7 @@ async def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool,
     new = Configuration(virtual_servers=(SERVICE, added), bgp=Bgp())
     evaluations: list[Any] = []
 
-    worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), plane := MemoryPlane(), bytearray(SIZE))
+    worker = new_worker(plane=(plane := MemoryPlane()))
     worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,), bgp=Bgp())), 0.0)
     apply = plane.apply
 
@@ -246,13 +219,13 @@ async def test_speaker_report_updates_the_route_state() -> None:
         async def messages(self) -> AsyncIterator[Any]:
             yield SpeakerReport(present=SpeakerState(frozenset((route,))))
 
-    worker = BalancerWorker(Start(Configuration()), cast(Any, SpeakerChannel()), MemoryPlane(), bytearray(SIZE))
+    worker = new_worker(SpeakerChannel(), MemoryPlane())
     await worker._receive_messages()
     assert worker.balancer.routes._installed == {route}
 
 
 async def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pytest.MonkeyPatch) -> None:
-    worker = BalancerWorker(Start(Configuration()), cast(Any, channel := FakeChannel()), plane := MemoryPlane(), bytearray(SIZE))
+    worker = new_worker(channel := FakeChannel(), plane := MemoryPlane())
     before, apply = BalancerBefore(worker.balancer.services), plane.apply
     effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
     worker._reload, second = pending_reload(7, before, effects), pending_reload(8, before, [])
@@ -269,7 +242,7 @@ async def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pyt
 
 
 async def test_unsupported_scheduler_changes_nothing() -> None:
-    worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
+    worker = new_worker()
     keys = (ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 81))
     first, other = (ServiceEntry(key=key, scheduler="rr") for key in keys)
     wrong = msgspec.structs.replace(first, scheduler="nonsense")
@@ -281,7 +254,7 @@ async def test_unsupported_scheduler_changes_nothing() -> None:
 
 
 async def test_only_the_second_of_two_equal_operations_is_rejected() -> None:
-    worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
+    worker = new_worker()
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
     twice = [AddService(ServiceEntry(key=key, scheduler="rr")) for _ in range(2)]
     answer = await change_table(Table(operations=[*twice]), worker.plane, worker.balancer.reconciler.manual)
@@ -289,30 +262,18 @@ async def test_only_the_second_of_two_equal_operations_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("error", [PlaneError("it cannot be loaded"), OSError("it cannot be loaded")])
-def test_plane_open_error_is_in_the_snapshot(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
-    def fail() -> None:
-        raise error
-
-    async def entered() -> str:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), plane, bytearray(SIZE))
-        return (await worker.snapshot()).plane_error
-
+async def test_plane_open_error_is_in_the_snapshot(error: Exception) -> None:
     plane = MemoryPlane()
-    monkeypatch.setattr(plane, "observe", fail)
-    monkeypatch.setattr(plane, "drop_counters", fail)
-    assert asyncio.run(entered()) == "it cannot be loaded"
+    plane.observe = plane.drop_counters = Mock(side_effect=error)
+    assert (await new_worker(plane=plane).snapshot()).plane_error == "it cannot be loaded"
 
 
-def test_without_vrrp_no_address_is_marked_as_remote(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_vrrp_no_address_is_marked_as_remote() -> None:
     """The data plane may have services that a previous daemon closed as a backup."""
-    plane, elsewhere = MemoryPlane(), list[frozenset[str]]()
-
-    async def set_local(local: frozenset[str], floating: frozenset[str]) -> None:
-        elsewhere.append(floating - local)
-
-    monkeypatch.setattr(plane, "set_local", set_local)
-    asyncio.run(reload(plane))
-    assert set(elsewhere) == {frozenset()}
+    plane = MemoryPlane()
+    plane.set_local = AsyncMock()
+    await reload(plane)
+    assert {floating - local for (local, floating), _ in plane.set_local.call_args_list} == {frozenset()}
 
 
 class SharedPlane(MemoryPlane):
@@ -338,7 +299,7 @@ class SharedTable:
     def __init__(self, configuration: Configuration | None = None) -> None:
         self.plane, self.channel = SharedPlane(), FakeChannel()
         self.configuration = configuration or Configuration()
-        self.worker = BalancerWorker(Start(Configuration()), cast(Any, self.channel), self.plane, bytearray(SIZE))
+        self.worker = new_worker(self.channel, self.plane)
 
     async def configure(self, weight: int) -> dict[str, int]:
         service = msgspec.structs.replace(SERVICE, real_servers=(RealServer(endpoint=self.SERVER, weight=weight),))
@@ -392,7 +353,7 @@ async def test_backup_restores_a_deleted_service_only_when_it_becomes_master() -
         assert table.worker.balancer.table.rejected == {}
         assert await table.set_master(True) == {"10.0.0.1": weight}
         await table.set_master(False)
-    assert sum("restores them when it becomes master" in getattr(message, "text", "") for message in table.channel.sent) == 2
+    assert sum("restores them" in getattr(message, "text", "") for message in table.channel.sent) == 2
 
 
 async def test_notify_script_of_a_new_master_may_restore_the_services_first(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -483,7 +444,6 @@ async def test_server_in_maintenance_is_ended_once_even_if_it_has_no_entry() -> 
 async def test_ended_connections_reach_the_supervisor_in_parts_also_after_an_error() -> None:
     table, connections = SharedTable(), list(range(2500))
     table.plane.ended_connections = AsyncMock(side_effect=[OSError("no table"), [], connections, EOFError])
-    table.channel.drain = AsyncMock()
     with pytest.raises(EOFError):
         await table.worker._request_resets()
     incident, *messages = table.channel.sent

@@ -1,6 +1,7 @@
 """The supervisor's messages to the BGP worker."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -134,10 +135,8 @@ def test_speaker_error_is_cleared_when_the_bgp_block_is_removed(tmp_path):
 
 
 def test_worker_without_an_interface_keeps_its_routes_across_a_reload(tmp_path, monkeypatch):
-    def refuse(_purpose):
-        raise HostError("no /dev/net/tun")
 
-    monkeypatch.setattr(module, "NextHopInterface", refuse)
+    monkeypatch.setattr(module, "NextHopInterface", Mock(side_effect=HostError("no /dev/net/tun")))
     configuration = Configuration(bgp=Bgp(announcements=(Announcement(ONE, ("a service",)),)))
     component = BgpComponent(FakeDaemon(tmp_path, FakeAlerts()))
     component.configure(configuration)

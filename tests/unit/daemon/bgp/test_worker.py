@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -21,8 +22,7 @@ ONE, OTHER = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32")
 class Harness:
     """A worker on one end of a channel."""
 
-    def __init__(self, monkeypatch):
-        monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.01)
+    def __init__(self):
         ours, theirs = socket.socketpair()
         self.speaker = MemorySpeaker()
         self.supervisor = AsyncChannel(ours, FromWorker)
@@ -34,7 +34,6 @@ class Harness:
         await self.supervisor.open()
         self._running = asyncio.create_task(self.worker.run())
         self._reading = asyncio.create_task(self._read())
-        return self
 
     async def __aexit__(self, *_):
         self.supervisor.send(Stop())
@@ -52,12 +51,13 @@ class Harness:
 
 
 @pytest.fixture
-def rig(monkeypatch):
-    return lambda: Harness(monkeypatch)
+def harness(monkeypatch):
+    monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.01)
+    return Harness()
 
 
-async def test_routes_are_announced_and_withdrawn_at_stop(rig):
-    async with rig() as harness:
+async def test_routes_are_announced_and_withdrawn_at_stop(harness):
+    async with harness:
         harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
         await async_wait_until(lambda: harness.speaker.present == {ONE, OTHER}, 5)
         await async_wait_until(lambda: "192.0.2.1/32 is announced to neighbour" in harness.lines, 5)
@@ -67,8 +67,8 @@ async def test_routes_are_announced_and_withdrawn_at_stop(rig):
 @pytest.mark.parametrize(
     ("changed_routes", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 unexpected")]
 )
-async def test_external_change_is_reverted_and_reported(rig, changed_routes, what):
-    async with rig() as harness:
+async def test_external_change_is_reverted_and_reported(harness, changed_routes, what):
+    async with harness:
         harness.supervisor.send(AnnounceRoutes((ONE,)))
         await async_wait_until(lambda: harness.reports and harness.reports[-1].present.exported_to, 5)
         harness.speaker.present = changed_routes
@@ -78,8 +78,8 @@ async def test_external_change_is_reverted_and_reported(rig, changed_routes, wha
         )
 
 
-async def test_error_and_recovery_are_each_logged_once(rig):
-    async with rig() as harness:
+async def test_error_and_recovery_are_each_logged_once(harness):
+    async with harness:
         harness.speaker.error = "no answer"
         harness.supervisor.send(AnnounceRoutes((ONE,)))
         await async_wait_until(lambda: "no answer" in harness.lines, 5)
@@ -89,9 +89,9 @@ async def test_error_and_recovery_are_each_logged_once(rig):
         assert harness.lines.count("no answer") == 1
 
 
-async def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig, monkeypatch):
+async def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(harness, monkeypatch):
     """Each announcement would send an update to the neighbours."""
-    async with rig() as harness:
+    async with harness:
         told, announce = [], harness.speaker.announce
 
         async def alter_routes(routes):
@@ -105,37 +105,28 @@ async def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig,
         await async_wait_until(
             lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in harness.lines, 5
         )
-        reads, routes = [], harness.speaker.routes
-
-        async def counted():
-            reads.append(1)
-            return await routes()
-
-        harness.speaker.routes = counted
+        harness.speaker.routes = read = AsyncMock(wraps=harness.speaker.routes)
         before = len(told)
-        await async_wait_until(lambda: len(reads) > 20, 5)
+        await async_wait_until(lambda: read.call_count > 20, 5)
         assert len(told) == before
         harness.speaker.present = frozenset()  # something has changed
         await async_wait_until(lambda: len(told) > before, 5)
 
 
-async def test_report_after_a_rejection_has_the_error_and_the_existing_routes(rig):
-    async with rig() as harness:
+async def test_report_after_a_rejection_has_the_error_and_the_existing_routes(harness):
+    async with harness:
         harness.supervisor.send(AnnounceRoutes((ONE,)))
         await async_wait_until(lambda: harness.reports and harness.reports[-1].present.exported_to, 5)
 
-        async def refuse(routes):
-            raise SpeakerRefusal("not that one")
-
-        announce, harness.speaker.announce = harness.speaker.announce, refuse
+        announce, harness.speaker.announce = harness.speaker.announce, AsyncMock(side_effect=SpeakerRefusal("not that one"))
         harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
         await async_wait_until(lambda: harness.reports[-1].error == "not that one", 5)
         assert harness.reports[-1].present.routes == {ONE}
         harness.speaker.announce = announce
 
 
-async def test_speaker_change_notification_triggers_reconciliation(rig, monkeypatch):
-    async with rig() as harness:
+async def test_speaker_change_notification_triggers_reconciliation(harness, monkeypatch):
+    async with harness:
         monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 3600)
         harness.supervisor.send(AnnounceRoutes((ONE,)))
         await async_wait_until(lambda: harness.reports and harness.reports[-1].present.exported_to, 5)
@@ -144,8 +135,8 @@ async def test_speaker_change_notification_triggers_reconciliation(rig, monkeypa
         await async_wait_until(lambda: harness.speaker.present == {ONE}, 5)
 
 
-async def test_unparsable_line_is_logged_once(rig):
-    async with rig() as harness:
+async def test_unparsable_line_is_logged_once(harness):
+    async with harness:
         for line in ("odd", "odd", "strange"):
             harness.speaker.unparsed_lines = {line}
             await async_wait_until(lambda: not harness.speaker.unparsed_lines, 5)
@@ -153,11 +144,7 @@ async def test_unparsable_line_is_logged_once(rig):
         assert sum("'odd'" in line for line in harness.lines) == 1
 
 
-async def test_first_report_is_always_sent_to_clear_the_previous_error(rig):
-    async def told(_routes):
-        return {}, {}
-
-    harness = rig()
-    harness.speaker.exports = told
+async def test_first_report_is_always_sent_to_clear_the_previous_error(harness):
+    harness.speaker.exports = AsyncMock(return_value=({}, {}))
     async with harness:
         await async_wait_until(lambda: harness.reports == [SpeakerReport()], 5)

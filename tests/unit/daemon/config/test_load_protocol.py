@@ -11,6 +11,7 @@ import socket
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -92,15 +93,17 @@ def test_compiler_cannot_open_files(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "PermissionError" in read(EXAMPLE).error or "exited with status 1" in read(EXAMPLE).error
 
 
-def test_compiler_preloads_all_lazy_imports() -> None:
+def test_compiler_preloads_exactly_its_lazy_imports() -> None:
     """A module that is imported inside the sandbox fails, and only for configurations that need it."""
     late = set()
     for file in (*SOURCE.glob("config/**/*.py"), *SOURCE.glob("model/*.py")):
-        functions = (node for node in ast.walk(ast.parse(file.read_text())) if isinstance(node, ast.FunctionDef))
+        functions = (
+            node for node in ast.walk(ast.parse(file.read_text())) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        )
         for node in (inner for function in functions for inner in ast.walk(function)):
             if isinstance(node, ast.Import | ast.ImportFrom):
-                late.add(node.module if isinstance(node, ast.ImportFrom) else node.names[0].name)
-    assert late <= {*compiler_process.COMPILER.modules}
+                late |= {node.module} if isinstance(node, ast.ImportFrom) else {each.name for each in node.names}
+    assert late | {"random"} == {*compiler_process.COMPILER.modules}  # the host environment imports random
 
 
 def test_compiler_crash_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,10 +137,8 @@ def test_load_times_out_and_the_reader_is_killed(monkeypatch: pytest.MonkeyPatch
 def test_fork_failure_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """The reload is then rejected, and systemd is notified that it has ended."""
 
-    def refuse(*_: object) -> tuple[int, socket.socket]:
-        raise BlockingIOError(11, "Resource temporarily unavailable")
-
-    monkeypatch.setattr(reader_process, "fork_connected", refuse)
+    error = BlockingIOError(11, "Resource temporarily unavailable")
+    monkeypatch.setattr(reader_process, "fork_connected", Mock(side_effect=error))
     options = Options(str(EXAMPLE), Path(), Path())
     for found in (read(EXAMPLE), asyncio.run(load_async(str(EXAMPLE), options))):
         assert found.error == "cannot start the configuration reader process: Resource temporarily unavailable"

@@ -56,7 +56,7 @@ async def rejection(directory, running, new, *, part=PART, force=False):
         ("real_server", "real_srver", "unknown keyword 'real_srver'"),  # not the empty service that results
         ("quorum 3", "quorum 3\npersistance_timeout 9", "unknown keyword 'persistance_timeout'"),
         ("quorum 3", "quorum 3\nlb_algo none", "'none'"),
-        ("data_plane memory", "data_plane memory\nscript_user no-such-user", "does not exist on this host"),
+        ("data_plane memory", "data_plane memory\nscript_user no-such-user", "script_user does not exist"),
         ("*.part", "*.prat", "no file matches"),
         ("absent.conf", "absent.conf\ninclude /", "cannot include '/"),
     ],

@@ -16,6 +16,7 @@ from relevo.errors import ControlError
 from relevo.host.files import state_file
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.configuration import Directors
+from relevo.model.reason import Reason, ReasonKind
 
 HERE, LIST, KEY = Path(), Path("list"), Path("key")
 
@@ -88,7 +89,7 @@ def test_rejected_list_is_not_loaded_until_it_changes(store):
 def test_rollback_after_a_refusal_also_applies_to_the_next_start(store):
     store.record_unconfirmed(*version("bad"))
     store.record_rollback()
-    assert (starts_with("bad"), store.rejection()) == ("stored older", "rolled back to the previous configuration")
+    assert (starts_with("bad"), store.rejection()) == ("stored older", str(Reason(ReasonKind.PREVIOUS_RESTORED)))
 
 
 def test_rollback_keeps_the_reason_of_a_failed_verification(store):

@@ -131,13 +131,11 @@ def test_corrupt_copy_is_rejected(node: Node) -> None:
 
 
 def test_rollback_target_is_correct_after_a_failed_write(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(*_: object, **_options: object) -> None:
-        raise OSError(28, "No space left on device")
 
     node.use("old")
     node.use("good")
     with monkeypatch.context() as fault:
-        fault.setattr("relevo.host.files.state_file.write_atomically", full)
+        fault.setattr("relevo.host.files.state_file.write_atomically", Mock(side_effect=OSError(28, "No space left on device")))
         node.use("bad")
         assert node.previous() == "good"
     node.use("worse")
@@ -162,8 +160,7 @@ def test_error_states_why_the_previous_configuration_is_lost(tmp_path, content, 
         RollbackStore(StateStore(tmp_path, tmp_path, Mock())).previous()
 
 
-def test_history_has_every_text_of_this_node_but_no_rejected_stage(tmp_path):
-    node = Node(tmp_path)
+def test_history_has_every_text_of_this_node_but_no_rejected_stage(node: Node, tmp_path: Path) -> None:
     loaded = [node.use(name) for name in "abcd"]
     include = str(tmp_path / "d/a.conf")
     assert open_store(tmp_path).history().texts[include] == [source_digests(each.texts)[include] for each in loaded]
@@ -175,8 +172,7 @@ def test_history_has_every_text_of_this_node_but_no_rejected_stage(tmp_path):
     assert text_digest("staged") in node.store.history().texts[include]
 
 
-def test_configuration_stays_shared_across_a_restart_until_its_settings_change(tmp_path):
-    node = Node(tmp_path)
+def test_configuration_stays_shared_across_a_restart_until_its_settings_change(node: Node, tmp_path: Path) -> None:
     node.use("a")
     assert not node.store.was_shared
     node.store.mark_as_shared()
@@ -201,8 +197,9 @@ def test_configuration_stays_shared_after_a_change_that_the_nodes_do_not_compare
     assert not node.store.was_shared
 
 
-def test_file_that_is_rejected_during_a_verification_stays_rejected_and_keeps_the_right_fallback(tmp_path: Path) -> None:
-    node = Node(tmp_path)
+def test_file_that_is_rejected_during_a_verification_stays_rejected_and_keeps_the_right_fallback(
+    node: Node, tmp_path: Path
+) -> None:
     node.use("confirmed")
     (tmp_path / "d" / "a.conf").write_text("global_defs {\n router_id verified\n}\n")
     new = load_in_child(str(tmp_path / "main.conf"), None, strict=False)

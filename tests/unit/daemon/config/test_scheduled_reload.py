@@ -7,6 +7,7 @@ import errno
 import os
 import time
 from datetime import UTC, datetime
+from unittest.mock import Mock
 
 import pytest
 
@@ -36,15 +37,19 @@ def test_valid_time_is_parsed(line, expected):
     assert reload_time(line, NOW) == datetime.fromisoformat(f"{expected}+00:00").timestamp()
 
 
-def test_without_z_the_time_is_local(monkeypatch):
-    monkeypatch.setenv("TZ", "Europe/Madrid")
+@pytest.fixture
+def zone(request, monkeypatch):
+    monkeypatch.setenv("TZ", request.param)
     time.tzset()
-    try:
-        assert reload_time("14:00:00", NOW) == NOW + 3600
-        assert reload_time("2026-07-01 14:00:00", NOW) == datetime(2026, 7, 1, 12, tzinfo=UTC).timestamp()
-    finally:
-        monkeypatch.undo()
-        time.tzset()
+    yield
+    monkeypatch.undo()
+    time.tzset()
+
+
+@pytest.mark.parametrize("zone", ["Europe/Madrid"], indirect=True)
+def test_without_z_the_time_is_local(zone):
+    assert reload_time("14:00:00", NOW) == NOW + 3600
+    assert reload_time("2026-07-01 14:00:00", NOW) == datetime(2026, 7, 1, 12, tzinfo=UTC).timestamp()
 
 
 @pytest.mark.parametrize(
@@ -58,16 +63,10 @@ def test_invalid_time_is_rejected(line):
     assert "invalid time" in reload_time(line, NOW)
 
 
-@pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/New_York", "UTC"])
+@pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/New_York", "UTC"], indirect=True)
 @pytest.mark.parametrize("line", ["0001-01-01 00:00:00", "9999-12-31 23:59:59", "0001-01-01 00:00:00Z"])
-def test_extreme_dates_raise_no_exception(monkeypatch, zone, line):
-    monkeypatch.setenv("TZ", zone)
-    time.tzset()
-    try:
-        assert isinstance(reload_time(line, NOW), float | str)
-    finally:
-        monkeypatch.undo()
-        time.tzset()
+def test_extreme_dates_raise_no_exception(zone, line):
+    assert isinstance(reload_time(line, NOW), float | str)
 
 
 def test_time_after_year_9999_is_rejected():
@@ -141,13 +140,16 @@ async def test_non_regular_file_is_ignored(tmp_path, make):
     await harness.scheduled.shutdown()
 
 
-async def test_invalid_time_is_reported_once(tmp_path):
+async def test_invalid_time_is_reported_once_and_is_a_problem_until_the_keyword_is_removed(tmp_path):
     path = tmp_path / "at"
     path.write_text("tomorrow\n")
     harness = Harness(path)
     harness.configure(time_file=str(path))
     assert len(harness.daemon.lines) == 1
     assert "invalid time 'tomorrow'" in harness.daemon.lines[0]
+    assert [problem.subject for problem in harness.daemon.problems.active()] == ["reload_time_file"]
+    harness.configure()
+    assert not harness.daemon.problems.active()
     await harness.scheduled.shutdown()
 
 
@@ -160,13 +162,11 @@ async def test_without_the_keyword_nothing_is_watched(tmp_path):
 
 
 async def test_reload_runs_even_if_the_file_cannot_be_removed(tmp_path, monkeypatch):
-    def refuse(path):
-        raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
     path = tmp_path / "at"
     path.write_text(DATED)
     harness = Harness(path)
-    monkeypatch.setattr(os, "unlink", refuse)
+    monkeypatch.setattr(os, "unlink", Mock(side_effect=OSError(errno.EROFS, os.strerror(errno.EROFS))))
     harness.now = NOW + 1
     await async_wait_until(harness.daemon.reloaded.is_set, 10)
     assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in harness.daemon.lines)
@@ -183,19 +183,6 @@ async def test_time_that_passes_during_a_reload_is_not_missed(tmp_path):
     assert harness.daemon.reloads == 1
     assert not path.exists()
     await harness.scheduled.shutdown()
-
-
-async def test_invalid_time_is_a_problem_until_the_keyword_is_removed(tmp_path):
-    (tmp_path / "time").write_text("after lunch\n")
-
-    async def raised_subjects():
-        daemon = FakeDaemon(tmp_path)
-        component = ScheduledReload(daemon)
-        for file in (str(tmp_path / "time"), ""):
-            component.configure(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(time_file=file))))
-            yield [condition.subject for condition in daemon.problems.active()]
-
-    assert [subjects async for subjects in raised_subjects()] == [["reload_time_file"], []]
 
 
 @ROOT_ONLY

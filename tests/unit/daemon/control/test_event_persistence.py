@@ -8,7 +8,7 @@ import pytest
 from relevo.api import schema
 from relevo.daemon.control import event_files
 from relevo.daemon.control.event_persistence import EventPersistence
-from relevo.model.reason import text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.observe.event_history import EventKind
 from tests.unit.daemon.fake_daemon import FakeDaemon
 
@@ -52,16 +52,14 @@ def test_query_by_number_excludes_previous_daemons(tmp_path):
     assert [event.number for event in run_daemon(tmp_path, request=schema.Events())[1]] == [1]
 
 
-@pytest.mark.parametrize(
-    ("boot", "cause"), [("first", "its daemon crashed or was killed"), ("second", "its host went down without a clean shutdown")]
-)
+@pytest.mark.parametrize(("boot", "cause"), [("first", ReasonKind.DAEMON_DIED), ("second", ReasonKind.HOST_CRASHED)])
 def test_daemon_that_did_not_stop_is_reported_as_crashed(tmp_path, monkeypatch, boot, cause):
     monkeypatch.setattr(event_files, "BOOT_ID", tmp_path / "boot_id")
     event_files.BOOT_ID.write_text("first")
     run_daemon(tmp_path)
     event_files.BOOT_ID.write_text(boot)
     daemon, events = run_daemon(tmp_path)
-    assert (events[-1].state, events[-1].reason, str(daemon.news[0].crash_reason)) == ("had crashed", cause, cause)
+    assert (events[-1].state, events[-1].reason, daemon.news[0].crash_reason.kind) == ("had crashed", str(Reason(cause)), cause)
 
 
 def test_truncated_line_does_not_affect_other_events(tmp_path):

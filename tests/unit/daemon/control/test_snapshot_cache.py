@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -63,10 +64,7 @@ async def test_client_that_accepts_an_older_snapshot_does_not_wait(monkeypatch: 
 
 
 async def test_slow_collection_is_followed_by_a_pause() -> None:
-    async def collect() -> None:
-        await asyncio.sleep(0.01)
-
-    snapshots = SnapshotCache(collect)
+    snapshots = SnapshotCache(lambda: asyncio.sleep(0.01))
     loop = asyncio.get_running_loop()
     await snapshots.get()
     begun = loop.time()
@@ -77,26 +75,14 @@ async def test_slow_collection_is_followed_by_a_pause() -> None:
 @pytest.mark.parametrize("age_s", [0.0, 60.0])
 async def test_failed_collection_affects_only_its_own_clients(age_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_cache, "PAUSE_FACTOR", 0)
-    results = [RuntimeError("once"), None]
-
-    async def collect() -> str:
-        error = results.pop(0)
-        if error is not None:
-            raise error
-        return "fine"
-
-    snapshots = SnapshotCache(collect)
+    snapshots = SnapshotCache(AsyncMock(side_effect=[RuntimeError("once"), "fine"]))
     with pytest.raises(RuntimeError, match="once"):
         await snapshots.get()
     assert await snapshots.get(age_s) == "fine"
 
 
 async def test_cancelled_client_does_not_affect_the_others() -> None:
-    async def collect() -> str:
-        await asyncio.sleep(0.02)
-        return "fine"
-
-    snapshots = SnapshotCache(collect)
+    snapshots = SnapshotCache(lambda: asyncio.sleep(0.02, "fine"))
     one, other = asyncio.create_task(snapshots.get()), asyncio.create_task(snapshots.get())
     await asyncio.sleep(0.005)
     one.cancel()

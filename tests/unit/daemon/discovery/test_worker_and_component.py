@@ -1,8 +1,10 @@
 """The discovery worker and its component: malformed results, and a slow disk."""
 
 import asyncio
+import contextlib
 import socket
 import threading
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -22,6 +24,27 @@ from tests.unit.daemon.fake_daemon import FakeDaemon
 
 ONE, OTHER = FoundServer("10.0.0.1", 80), FoundServer("10.0.0.2", 80)
 SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
+
+
+@contextlib.asynccontextmanager
+async def running_worker(watchers, tokens):
+    """Yield the supervisor's end of a worker's channel, and the results that arrive on it."""
+    ours, theirs = socket.socketpair()
+    with contextlib.closing(AsyncChannel(ours, FromWorker)) as supervisor:
+        await supervisor.open()
+        running = asyncio.create_task(DiscoveryWorker(watchers, tokens, AsyncChannel(theirs, ToWorker)).run())
+        async with asyncio.timeout(5):
+            yield supervisor, (message async for message in supervisor.messages() if isinstance(message, SourceResult))
+            supervisor.send(Stop())
+            await running
+
+
+@pytest.fixture
+def output(monkeypatch):
+    """Replaces the run of a discovery command."""
+    monkeypatch.setattr(command, "prepare", lambda *_: None)
+    monkeypatch.setattr(command, "run_for_output", run := AsyncMock())
+    return run
 
 
 class Unreadable:
@@ -52,21 +75,11 @@ async def test_malformed_result_is_reported_and_the_next_one_is_processed(monkey
             await received.wait()
         await asyncio.Event().wait()
 
-    ours, theirs = socket.socketpair()
-    supervisor = AsyncChannel(ours, FromWorker)
-    await supervisor.open()
-    running = asyncio.create_task(DiscoveryWorker({SOURCE: watch}, {}, AsyncChannel(theirs, ToWorker)).run())
     answers = []
-    async with asyncio.timeout(5):
-        async for message in supervisor.messages():
-            if isinstance(message, SourceResult):
-                answers.append(message)
-                received.set()
-            if len(answers) == 3:
-                break
-        supervisor.send(Stop())
-        await running
-    supervisor.close()
+    async with running_worker({SOURCE: watch}, {}) as (_, results):
+        for _ in range(3):
+            answers.append(await anext(results))
+            received.set()
     first, reported, last = answers
     assert (first.servers, last.servers) == ((ONE,), (OTHER,))
     assert reported.problem or reported.servers[0].address not in ("10.0.0.1", None)
@@ -81,21 +94,10 @@ async def test_source_uses_the_current_token(monkeypatch):
             yield f"refused: {token()}"
             await asyncio.sleep(0.001)
 
-    ours, theirs = socket.socketpair()
-    supervisor = AsyncChannel(ours, FromWorker)
-    await supervisor.open()
-    worker = DiscoveryWorker({source: watch}, {"/etc/token": "one"}, AsyncChannel(theirs, ToWorker))
-    running = asyncio.create_task(worker.run())
-    async with asyncio.timeout(5):
-        async for message in supervisor.messages():
-            if isinstance(message, SourceResult) and message.problem == "refused: one":
-                supervisor.send(Tokens({"/etc/token": "two"}))
-            elif isinstance(message, SourceResult):
-                break
-        supervisor.send(Stop())
-        await running
-    supervisor.close()
-    assert message.problem == "refused: two"
+    async with running_worker({source: watch}, {"/etc/token": "one"}) as (supervisor, results):
+        while (problem := (await anext(results)).problem) == "refused: one":
+            supervisor.send(Tokens({"/etc/token": "two"}))
+    assert problem == "refused: two"
 
 
 CONF = """
@@ -131,7 +133,7 @@ class Harness:
         return [each["address"] for each in servers]
 
 
-def test_slow_disk_does_not_block_and_stores_the_latest_servers(monkeypatch, tmp_path):
+async def test_slow_disk_does_not_block_and_stores_the_latest_servers(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "MIN_UPDATE_INTERVAL_S", 0)
     released, writing, concurrency = threading.Event(), [], []
 
@@ -144,30 +146,23 @@ def test_slow_disk_does_not_block_and_stores_the_latest_servers(monkeypatch, tmp
 
     monkeypatch.setattr(state_file, "write_atomically", write)
 
-    async def scenario():
-        harness = Harness(tmp_path, "http http://192.0.2.1/")
-        harness.daemon.state.start()
-        async with asyncio.timeout(4):
-            await harness.deliver(ONE)
-            while not writing:
-                await asyncio.sleep(0.001)
-            await harness.deliver(ONE, OTHER)
-            await harness.deliver(ONE, OTHER, FoundServer("10.0.0.3"))
-        released.set()
-        await harness.component.shutdown()
-        await harness.daemon.state.wait()
-        assert harness.stored() == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-
-    asyncio.run(scenario())
+    harness = Harness(tmp_path, "http http://192.0.2.1/")
+    harness.daemon.state.start()
+    async with asyncio.timeout(4):
+        await harness.deliver(ONE)
+        while not writing:
+            await asyncio.sleep(0.001)
+        await harness.deliver(ONE, OTHER)
+        await harness.deliver(ONE, OTHER, FoundServer("10.0.0.3"))
+    released.set()
+    await harness.component.shutdown()
+    await harness.daemon.state.wait()
+    assert harness.stored() == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
     assert concurrency == [1, 1], "writes are serialised, and outdated lists are skipped"
 
 
-async def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch, tmp_path):
-    async def output_of(*_):
-        return b'["\\ud800"]'
-
-    monkeypatch.setattr(command, "prepare", lambda *_: None)
-    monkeypatch.setattr(command, "run_for_output", output_of)
+async def test_invalid_command_output_can_be_encoded_in_the_snapshot(output, tmp_path):
+    output.return_value = b'["\\ud800"]'
     harness = Harness(tmp_path, 'command "/bin/true"')
     await async_wait_until(lambda: harness.daemon.lines, 5)
     (shown,) = (await harness.component.snapshot())["sources"]
@@ -210,15 +205,11 @@ async def test_first_balancer_waits_until_every_service_has_servers(monkeypatch,
 
 async def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "TOKEN_REFRESH_S", 0.001)
-    file, reads = tmp_path / "token", []
+    file = tmp_path / "token"
     file.write_text("one\n")
     file.chmod(0o644)  # the mode that Kubernetes uses
 
-    def read_token(path, real=component.read_token):
-        reads.append(path)
-        return real(path)
-
-    monkeypatch.setattr(component, "read_token", read_token)
+    monkeypatch.setattr(component, "read_token", read := Mock(wraps=component.read_token))
     harness, sent = Harness(tmp_path, f"http http://192.0.2.1/ token file:{file}"), []
     monkeypatch.setattr(harness.component, "send", sent.append)
     harness.component.entry_point()
@@ -226,24 +217,17 @@ async def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(mon
     await async_wait_until(lambda: Tokens({str(file): "two"}) in sent, 10)
     file.unlink()
     await async_wait_until(lambda: Tokens({}) in sent, 10)
-    seen = len(reads)
-    await async_wait_until(lambda: len(reads) > seen + 2, 10)
+    seen = read.call_count
+    await async_wait_until(lambda: read.call_count > seen + 2, 10)
     assert len([line for line in harness.daemon.lines if str(file) in str(line)]) == 1
     await harness.component.shutdown()
 
 
-async def test_command_runs_again_after_any_error(monkeypatch, tmp_path):
-    runs = []
-
-    async def output_of(*_):
-        runs.append(1)
-        raise KeyError("odd")
-
-    monkeypatch.setattr(command, "prepare", lambda *_: None)
-    monkeypatch.setattr(command, "run_for_output", output_of)
+async def test_command_runs_again_after_any_error(output, monkeypatch, tmp_path):
+    output.side_effect = KeyError("odd")
     monkeypatch.setattr(component, "poll_interval", lambda _: 0.001)
     harness = Harness(tmp_path, 'command "/bin/true"')
-    await async_wait_until(lambda: len(runs) > 1, 10)
+    await async_wait_until(lambda: output.call_count > 1, 10)
     await harness.component.shutdown()
 
 
@@ -272,29 +256,14 @@ async def test_reload_from_static_servers_to_discovery_keeps_the_servers(tmp_pat
         assert [(str(server.endpoint), server.weight) for server in service.real_servers] == [("10.0.0.1:80", 1)]
 
 
-async def test_command_with_host_names_is_reported_again_after_being_readded(monkeypatch, tmp_path):
-    async def output_of(*_):
-        return b"web.example"
-
-    async def getaddrinfo(*_, **__):
-        return [(0, 0, 0, "", ("10.0.0.1", 0))]
-
-    monkeypatch.setattr(command, "prepare", lambda *_: None)
-    monkeypatch.setattr(command, "run_for_output", output_of)
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
-    ours, theirs = socket.socketpair()
-    supervisor = AsyncChannel(ours, FromWorker)
-    await supervisor.open()
-    running = asyncio.create_task(DiscoveryWorker({}, {}, AsyncChannel(theirs, ToWorker)).run())
-    harness = Harness(tmp_path, 'command "/bin/true"')
-    monkeypatch.setattr(harness.component, "send", supervisor.send)
-    answers = (message async for message in supervisor.messages() if isinstance(message, SourceResult))
-    async with asyncio.timeout(5):
-        first = await anext(answers)
+async def test_command_with_host_names_is_reported_again_after_being_readded(output, monkeypatch, tmp_path):
+    output.return_value = b"web.example"
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", AsyncMock(return_value=[(0, 0, 0, "", ("10.0.0.1", 0))]))
+    async with running_worker({}, {}) as (supervisor, results):
+        harness = Harness(tmp_path, 'command "/bin/true"')
+        monkeypatch.setattr(harness.component, "send", supervisor.send)
+        first = await anext(results)
         harness.component.augment(compile_text(CONF % "file /etc/servers", "a.conf").configuration)
         harness.component.augment(harness.configuration)
-        assert await anext(answers) == first
-        supervisor.send(Stop())
-        await running
-    await harness.component.shutdown()
-    supervisor.close()
+        assert await anext(results) == first
+        await harness.component.shutdown()

@@ -14,61 +14,39 @@ from relevo.daemon.host_checks import check_referenced_files
 from tests.unit.daemon.config.check_command import HEAD, INSTANCE, SERVICE, run_check, words_and_messages
 
 
+def local(lines: str = "", interface: str = "lo", addresses: str = "10.0.0.1") -> str:
+    return INSTANCE % ("A", interface, 1, addresses, lines)
+
+
+LOCAL = local()
+GROUP = LOCAL + INSTANCE % ("B", "lo", 2, "10.0.0.2", "") + "vrrp_sync_group G {\ngroup {\nA\nB\n}\n%s\n}\n"
+TRACKED = "vrrp_script chk {\nscript %s\n}\n" + local("track_script {\nchk\n}")
+MISSING = "does not exist on this host"
+OF_A = "of vrrp_instance 'A'"
+NO_SCRIPT = "cannot run: /nope/script: No such file or directory"
+
+
 @pytest.mark.parametrize(
     ("text", "word", "message"),
     [
+        (local(interface="nope0"), "nope0", f"interface nope0 {OF_A} {MISSING}"),
         (
-            INSTANCE % ("A", "nope0", 1, "10.0.0.1", ""),
-            "nope0",
-            "interface nope0 of vrrp_instance 'A' does not exist on this host",
-        ),
-        (
-            INSTANCE % ("A", "lo", 1, "10.0.0.1\n10.0.0.2/24 brd + dev nope1", ""),
+            local(addresses="10.0.0.1\n10.0.0.2/24 brd + dev nope1"),
             "nope1",
-            "interface nope1 of address 10.0.0.2/24 of vrrp_instance 'A' does not exist on this host",
+            f"interface nope1 of address 10.0.0.2/24 {OF_A} {MISSING}",
         ),
         (
-            INSTANCE % ("A", "lo", 1, "10.0.0.1", "virtual_ipaddress_excluded {\n10.0.0.3 dev nope2\n}"),
+            local("virtual_ipaddress_excluded {\n10.0.0.3 dev nope2\n}"),
             "nope2",
-            "interface nope2 of address 10.0.0.3/32 of vrrp_instance 'A' does not exist on this host",
+            f"interface nope2 of address 10.0.0.3/32 {OF_A} {MISSING}",
         ),
-        (
-            INSTANCE % ("A", "lo", 1, "10.0.0.1", "track_interface {\nnope3 weight 5\n}"),
-            "nope3",
-            "interface nope3 of track_interface of vrrp_instance 'A' does not exist on this host",
-        ),
-        (
-            INSTANCE % ("A", "$IF", 1, "10.0.0.1", ""),
-            "$IF",
-            "vrrp_instance 'A': '$IF' contains an undefined variable",
-        ),
-        (
-            INSTANCE % ("A", "lo", 1, "10.0.0.1", "notify_fault /bin/true no-such-user"),
-            "/bin/true",
-            "notify_fault of vrrp_instance 'A' cannot run: user 'no-such-user' does not exist on this host",
-        ),
-        (
-            INSTANCE % ("A", "lo", 1, "10.0.0.1", "notify /bin/true root no-such-group"),
-            "/bin/true",
-            "notify of vrrp_instance 'A' cannot run: group 'no-such-group' does not exist on this host",
-        ),
-        (
-            INSTANCE % ("A", "lo", 1, "10.0.0.1", "notify_stop /nope/script"),
-            "/nope/script",
-            "notify_stop of vrrp_instance 'A' cannot run: /nope/script: No such file or directory",
-        ),
-        (
-            "vrrp_script chk {\nscript /nope/check\n}\n" + INSTANCE % ("A", "lo", 1, "10.0.0.1", "track_script {\nchk\n}"),
-            "/nope/check",
-            "script of vrrp_script 'chk' cannot run: /nope/check: No such file or directory",
-        ),
-        (
-            INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
-            + INSTANCE % ("B", "lo", 2, "10.0.0.2", "")
-            + "vrrp_sync_group G {\ngroup {\nA\nB\n}\nnotify_fault /nope/fault\n}\n",
-            "/nope/fault",
-            "notify_fault of vrrp_sync_group 'G' cannot run: /nope/fault: No such file or directory",
-        ),
+        (local("track_interface {\nnope3 weight 5\n}"), "nope3", f"interface nope3 of track_interface {OF_A} {MISSING}"),
+        (local(interface="$IF"), "$IF", "vrrp_instance 'A': '$IF' contains an undefined variable"),
+        (local("notify_fault /bin/true no-user"), "/bin/true", f"notify_fault {OF_A} cannot run: user 'no-user' {MISSING}"),
+        (local("notify /bin/true root no-group"), "/bin/true", f"notify {OF_A} cannot run: group 'no-group' {MISSING}"),
+        (local("notify_stop /nope/script"), "/nope/script", f"notify_stop {OF_A} {NO_SCRIPT}"),
+        (TRACKED % "/nope/script", "/nope/script", f"script of vrrp_script 'chk' {NO_SCRIPT}"),
+        (GROUP % "notify_fault /nope/script", "/nope/script", f"notify_fault of vrrp_sync_group 'G' {NO_SCRIPT}"),
     ],
 )
 def test_missing_host_resource_is_reported_at_its_position(tmp_path, text, word, message):
@@ -81,7 +59,7 @@ def test_missing_host_resource_is_reported_at_its_position(tmp_path, text, word,
 def test_trailing_whitespace_in_a_secret_is_reported(tmp_path):
     secret = written(tmp_path / "secret", b"sixteen letters! \n")
     lines = f"smtp_password file:{secret}\nlvs_sync_daemon lo A\nlvs_sync_key file:{secret}"
-    text = HEAD % lines + INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
+    text = HEAD % lines + LOCAL
     message = f"{secret} ends with whitespace, which is part of the secret"
     assert [each[1] for each in words_and_messages(run_check(tmp_path, text), text)].count(message) == 2
     secret.write_text("sixteen letters!\n")
@@ -91,12 +69,8 @@ def test_trailing_whitespace_in_a_secret_is_reported(tmp_path):
 @pytest.mark.parametrize(
     ("line", "word", "message"),
     [
-        (
-            "script_user no-such-user",
-            "no-such-user",
-            "user 'no-such-user' of script_user does not exist on this host: scripts cannot run",
-        ),
-        ("lvs_sync_daemon nope9 A", "nope9", "interface nope9 of lvs_sync_daemon does not exist on this host"),
+        ("script_user no-such-user", "no-such-user", f"user 'no-such-user' of script_user {MISSING}: scripts cannot run"),
+        ("lvs_sync_daemon nope9 A", "nope9", f"interface nope9 of lvs_sync_daemon {MISSING}"),
         ("data_plane ebpf\ndeny_file /nope/denied", "/nope/denied", "/nope/denied does not exist"),
         (
             "lvs_sync_daemon lo A\nlvs_sync_key file:/nope/key",
@@ -106,7 +80,7 @@ def test_trailing_whitespace_in_a_secret_is_reported(tmp_path):
     ],
 )
 def test_resources_in_global_defs_are_checked(tmp_path, line, word, message):
-    text = HEAD % line + INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
+    text = HEAD % line + LOCAL
     assert (word, message) in words_and_messages(run_check(tmp_path, text), text)
 
 
@@ -116,7 +90,7 @@ def test_resources_in_global_defs_are_checked(tmp_path, line, word, message):
 )
 def test_scripts_that_keepalived_ignores_without_a_user_are_reported(tmp_path, monkeypatch, account, script, warns):
     monkeypatch.setattr("relevo.daemon.host_checks.check_host.DEFAULT_USER", account)
-    text = "global_defs {\nenable_script_security\n}\n" + INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}")
+    text = "global_defs {\nenable_script_security\n}\n" + local(f"notify {script}")
     assert any("keepalived ignores them" in finding["message"] for finding in run_check(tmp_path, text)) is warns
 
 
@@ -124,17 +98,15 @@ def test_scripts_that_keepalived_ignores_without_a_user_are_reported(tmp_path, m
     ("before", "keyword"), [("", "startup_script"), ("", "shutdown_script"), ("notify_fifo /run/x", "notify_fifo_script")]
 )
 def test_scripts_in_global_defs_are_checked(tmp_path, before, keyword):
-    text = HEAD % f"{before}\n{keyword} /bin/true no-such-user" + INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
-    message = f"{keyword} of global_defs cannot run: user 'no-such-user' does not exist on this host"
+    text = HEAD % f"{before}\n{keyword} /bin/true no-such-user" + LOCAL
+    message = f"{keyword} of global_defs cannot run: user 'no-such-user' {MISSING}"
     assert message in [each["message"] for each in run_check(tmp_path, text)]
 
 
 def test_missing_interface_is_reported_for_each_instance(tmp_path):
-    text = HEAD % "" + INSTANCE % ("A", "nope0", 1, "10.0.0.1", "") + INSTANCE % ("B", "nope0", 2, "10.0.0.2", "")
+    text = HEAD % "" + local(interface="nope0") + INSTANCE % ("B", "nope0", 2, "10.0.0.2", "")
     findings = run_check(tmp_path, text)
-    assert [f["message"] for f in findings] == [
-        f"interface nope0 of vrrp_instance '{name}' does not exist on this host" for name in ("A", "B")
-    ]
+    assert [f["message"] for f in findings] == [f"interface nope0 of vrrp_instance '{name}' {MISSING}" for name in "AB"]
     assert [f["line"] for f in findings] == [7, 15]
 
 
@@ -167,14 +139,14 @@ def test_template_of_discovered_servers_is_checked(tmp_path, body, message):
 
 
 def test_diagnostic_in_an_included_file_names_the_including_file(tmp_path):
-    (tmp_path / "more.conf").write_text(INSTANCE % ("A", "nope0", 1, "10.0.0.1", ""))
+    (tmp_path / "more.conf").write_text(local(interface="nope0"))
     (finding,) = run_check(tmp_path, HEAD % "" + "include more.conf\n")
     assert finding["file"] == str(tmp_path / "more.conf")
     assert finding["chain"] == [{"how": "included from", "file": str(tmp_path / "test.conf"), "line": 6}]
 
 
 def test_included_position_is_rendered_with_the_including_file(tmp_path):
-    (tmp_path / "more.conf").write_text("vrrp_instanse X {\n}\n" + INSTANCE % ("A", "lo", 1, "10.0.0.1", ""))
+    (tmp_path / "more.conf").write_text("vrrp_instanse X {\n}\n" + LOCAL)
     file = tmp_path / "test.conf"
     file.write_text("include more.conf\n")
     output = CliRunner().invoke(check, ["--offline", str(file)]).stderr
@@ -197,7 +169,6 @@ def written(path: Path, content: bytes, mode: int = 0o600) -> Path:
     return path
 
 
-LOCAL = INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
 DISCOVERING = "virtual_server 192.0.2.1 80 {\nprotocol TCP\ndiscover %s\nreal_server * 80 {\n}\n}\n"
 
 
@@ -262,16 +233,16 @@ def test_certificate_that_openssl_rejects_is_reported(tmp_path, content, missing
 
 
 @pytest.mark.parametrize(
-    ("content", "end"),
+    ("content", "words"),
     [
         (b"192.0.2.0/24\n", None),
-        (b"192.0.2.0/24\n192.0.2.300\n", "line 2 has no valid address or prefix: the other lines are used"),
-        (b"<html>\n404\n", "starting at line 1: no line is valid, so the previous list stays in effect"),
+        (b"192.0.2.0/24\n192.0.2.300\n", "prefix: the other lines are used"),
+        (b"<html>\n404\n", "starting at line 1: no line is valid, so the previous list"),
     ],
 )
-def test_invalid_lines_of_a_prefix_list_are_reported(tmp_path, content, end):
+def test_invalid_lines_of_a_prefix_list_are_reported(tmp_path, content, words):
     findings = run_check(tmp_path, LOCAL + f"global_defs {{\ndeny_file {written(tmp_path / 'list', content)}\n}}\n")
-    assert [finding["message"].endswith(end) for finding in findings] == [True] * bool(end)
+    assert [words in finding["message"] for finding in findings] == [True] * bool(words)
 
 
 @pytest.mark.parametrize(
@@ -284,7 +255,7 @@ def test_invalid_lines_of_a_prefix_list_are_reported(tmp_path, content, end):
 )
 def test_script_with_a_missing_interpreter_is_reported(tmp_path, line, end):
     script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
-    findings = run_check(tmp_path, INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}"))
+    findings = run_check(tmp_path, local(f"notify {script}"))
     assert [finding["message"].endswith(end) for finding in findings if "cannot run" in finding["message"]] == [True] * bool(end)
 
 
@@ -299,14 +270,14 @@ def test_listen_address_must_be_local_or_a_vip(tmp_path, address, count):
 @pytest.mark.parametrize(("line", "count"), [(b"#!/bin/sh", 0), (b"#/bin/sh", 1)])
 def test_script_without_a_shebang_is_reported(tmp_path, line, count):
     script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
-    findings = run_check(tmp_path, INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}"))
+    findings = run_check(tmp_path, local(f"notify {script}"))
     assert sum("has no #! line" in finding["message"] for finding in findings) == count
 
 
 @pytest.mark.parametrize(("line", "count"), [("", 1), ("net_namespace blue\n", 0)])
 def test_interface_in_another_network_namespace_is_not_reported_missing(tmp_path, line, count):
-    findings = run_check(tmp_path, line + INSTANCE % ("A", "nowhere0", 1, "10.0.0.1", ""))
-    assert sum("does not exist on this host" in finding["message"] for finding in findings) == count
+    findings = run_check(tmp_path, line + local(interface="nowhere0"))
+    assert sum(MISSING in finding["message"] for finding in findings) == count
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root rejects the links of other users")

@@ -57,7 +57,7 @@ def addresses(count: int) -> str:
         ("enable_snmp_vrrp\nsnmp_socket tcp:localhost:70500", "", "invalid snmp_socket 'tcp:localhost:70500'"),
         ("enable_snmp_vrrp\nsnmp_socket DIR/not-yet-created", "", ""),
         ("lvs_notify_fifo DIR/fifo no-such-user", "", "user 'no-such-user' does not exist"),
-        ("", "web {\nsocket DIR/test.conf\n}", "exists and is not a socket"),
+        ("", "web {\nsocket DIR/test.conf\n}", "not a socket"),
         ("", "web {\nsocket DIR/" + "a" * 107 + "\n}", "the socket's path is longer than 107 bytes"),
     ],
 )

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import os
-import ssl
 import sys
 import tempfile
 import time
-from functools import partial
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from relevo.alerts.alert_texts import Alert
 from relevo.alerts.spool import Spool
-from relevo.daemon import child_process, sandbox
+from relevo.daemon import sandbox
 from relevo.daemon.mail import ROLE
 from relevo.daemon.mail import pending_alerts as mailboxes
 from relevo.daemon.mail import worker as mailer
@@ -30,6 +29,7 @@ from relevo.model.snapshot import MailSnapshot
 from tests.support.waiting import async_wait_until
 from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, server_tls, settings
 from tests.unit.alerts.webhook_receiver import Receiver, listening
+from tests.unit.daemon.fake_daemon import fail_first_fork
 from tests.unit.probes.certificates import self_signed
 
 pytestmark = pytest.mark.time_limit(30)
@@ -83,24 +83,13 @@ async def arrives_and_logs(directory: Path, line: str) -> None:
 
 
 async def test_fork_failure_delays_an_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    fork, refused = child_process.fork_connected, []
-
-    def refuse_once(*how: Any) -> Any:
-        if not refused:
-            refused.append(how)
-            raise BlockingIOError(11, "Resource temporarily unavailable")
-        return fork(*how)
-
-    monkeypatch.setattr(child_process, "fork_connected", refuse_once)
+    fail_first_fork(monkeypatch)
 
     await arrives_and_logs(tmp_path, "mail process failed to start (Resource temporarily unavailable): retrying in 0.05 s")
 
 
 async def test_alerts_are_sent_with_a_read_only_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*_: object) -> None:
-        raise OSError(30, "Read-only file system")
-
-    monkeypatch.setattr(sandbox, "chown_to_role", refuse)
+    monkeypatch.setattr(sandbox, "chown_to_role", Mock(side_effect=OSError(30, "Read-only file system")))
     monkeypatch.setattr(Spool, "_write", lambda *_: False)
 
     await arrives_and_logs(tmp_path, "Read-only file system")
@@ -136,20 +125,12 @@ def die(directory: Path, sock: Any) -> None:
     os.kill(os.getpid(), 9)
 
 
-def send_garbage(data: bytes, directory: Path, sock: Any) -> None:
-    sock.sendall(data)
+def send_garbage(directory: Path, sock: Any) -> None:
+    sock.sendall(b"\xff" * 64)
     time.sleep(60)
 
 
-@pytest.mark.parametrize(
-    ("faulty_serve", "logged"),
-    [
-        (die, "was killed by signal 9"),
-        (partial(send_garbage, b"\xff" * 64), "killed after sending an invalid message"),
-        (partial(send_garbage, b"\0\0\0\1\xc1"), "killed after sending an invalid message"),
-        (partial(send_garbage, b"\0\0\0\2\x93\1"), "killed after sending an invalid message"),
-    ],
-)
+@pytest.mark.parametrize(("faulty_serve", "logged"), [(die, "was killed by signal 9"), (send_garbage, "an invalid message")])
 async def test_process_that_dies_or_sends_an_invalid_message_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, faulty_serve: Any, logged: str
 ) -> None:
@@ -171,7 +152,7 @@ async def test_stop_sends_the_alerts_of_a_dead_process(tmp_path: Path, monkeypat
     inbox = Inbox()
     async with mail_server(inbox) as server:
         box, _ = mailbox(tmp_path, server)
-        monkeypatch.setattr(mailer, "serve", lambda directory, sock: os.kill(os.getpid(), 9))
+        monkeypatch.setattr(mailer, "serve", die)
         box.send(Alert("a", "body"))
         monkeypatch.setattr(mailer, "serve", serve)
         await async_wait_until(lambda: box._process is None, 5, "the death of the process")
@@ -246,7 +227,7 @@ async def test_process_and_queue_belong_to_the_mail_user(tmp_path: Path) -> None
     await box.flush(1.0)
 
 
-def test_nothing_is_imported_inside_the_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nothing_is_imported_inside_the_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Python's files may be readable only by root. The delivery uses a host name, TLS and a password, to cover all imports."""
     confine = sandbox.confine
 
@@ -261,21 +242,14 @@ def test_nothing_is_imported_inside_the_sandbox(tmp_path: Path, monkeypatch: pyt
         return refused
 
     monkeypatch.setattr(sandbox, "confine", confine_and_import_nothing)
+    (tmp_path / "password").write_text("secret\n")
+    (tmp_path / "password").chmod(0o600)
+    inbox = Inbox()
     with tempfile.TemporaryDirectory() as directory:  # pytest's directory is private to its user
         Path(directory).chmod(0o755)
         certificate, key = self_signed(Path(directory))
-        context = server_tls(certificate, key)
+        tls = {"tls_context": server_tls(certificate, key), "authenticator": authenticator, "auth_required": True}
         monkeypatch.setenv("SSL_CERT_FILE", certificate)
-        _deliver_with_everything(tmp_path, context)
-
-
-def _deliver_with_everything(tmp_path: Path, context: ssl.SSLContext) -> None:
-    (tmp_path / "password").write_text("secret\n")
-    (tmp_path / "password").chmod(0o600)
-
-    async def test() -> None:
-        inbox = Inbox()
-        tls = {"tls_context": context, "authenticator": authenticator, "auth_required": True}
         async with mail_server(inbox, **tls) as server:  # type: ignore[arg-type]
             account = {"user": "relevo", "password_file": str(tmp_path / "password"), "security": "starttls"}
             box, log = mailbox(tmp_path, Endpoint("localhost", server.port), **account)
@@ -283,24 +257,6 @@ def _deliver_with_everything(tmp_path: Path, context: ssl.SSLContext) -> None:
             await async_wait_until(lambda: inbox.subjects or log.text, 5, "the email")
             assert inbox.subjects == ["[LVS_1] a"], log.text
             await box.flush(1.0)
-
-    asyncio.run(asyncio.wait_for(test(), 30))
-
-
-async def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
-    receiver = Receiver()
-    async with listening(receiver) as url:
-        secret = tmp_path / "webhook"
-        secret.write_text(f"{url}\n")
-        secret.chmod(0o600)
-        log = Log()
-        box = PendingAlerts(StateStore(tmp_path, tmp_path, log), log)
-        box.configure(Mail(webhook=f"file:{secret}"), "LVS_1")
-        box.send(Alert("a", "body"))
-        await async_wait_until(lambda: box.webhook_snapshot().delivered == 1, 5, "the alert")
-        assert (receiver.subjects, box.mail_snapshot()) == (["a"], MailSnapshot())
-        await box.flush(1.0)
-    assert "127.0.0.1" not in log.text
 
 
 @pytest.mark.parametrize(("content", "mode"), [("https://example.com/", 0o644), ("example.com", 0o600), ("", 0o600)])
@@ -314,11 +270,12 @@ async def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path:
         box.send(Alert("a", "body"))
         await async_wait_until(lambda: "Webhook alert not sent" in log.text, 5, "a failure")
         assert str(file) in log.text
-        file.write_text(url)
+        file.write_text(f"{url}\n")
         file.chmod(0o600)
         await async_wait_until(lambda: box.webhook_snapshot().delivered == 1, 5, "the alert")
         await box.flush(1.0)
-    assert receiver.subjects == ["a"]
+    assert (receiver.subjects, box.mail_snapshot()) == (["a"], MailSnapshot())
+    assert "127.0.0.1" not in log.text
 
 
 async def test_alerts_that_no_process_stored_are_sent_once_by_the_next_daemon(

@@ -77,5 +77,5 @@ def test_obstacle_of_the_host_holds_the_instances_that_forward(extensions: str, 
     component = VrrpComponent(daemon)
     component.receive(HostReadiness(obstacles={"TCP 192.0.2.1:80": "IP forwarding is off"}, cannot_forward=True))
     assert start_of(component).standby.obstructed == waiting
-    component.receive(HostReadiness(obstacles={"mark 1": "the rule that sets the mark 1 is missing"}))
+    component.receive(HostReadiness(obstacles={"mark 1": "no rule"}))
     assert not start_of(component).standby.obstructed

@@ -78,7 +78,7 @@ def test_late_reason_amends_the_event_and_the_status(tmp_path):
         reasons.amend(
             Amended([("VI_1", STEPPED_DOWN, Reason(ReasonKind.MASTER_STEPPED_DOWN, (PEER, Reason(ReasonKind.DAEMON_DIED))))])
         )
-        died = "its daemon crashed or was killed"
+        died = str(Reason(ReasonKind.DAEMON_DIED))
         assert [(event.state, event.reason) for event in daemon.history_store.history.latest(9)] == [
             ("MASTER", f"master {PEER} stepped down: {died}"),
             ("CAUSE FOUND", died),

@@ -96,10 +96,7 @@ def test_dry_run_succeeds(worker: VrrpWorker) -> None:
 
 
 def test_dry_run_error_is_reported_and_not_fatal(worker: VrrpWorker, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(*_: object) -> None:
-        raise RuntimeError("odd")
-
-    monkeypatch.setattr(module, "dry_run_vrrp", fail)
+    monkeypatch.setattr(module, "dry_run_vrrp", Mock(side_effect=RuntimeError("odd")))
     message = worker._dry_run(DryRun(7, Configuration()))
     assert (message.number, message.error) == (7, "the dry run failed in the VRRP process: RuntimeError: odd")
 

@@ -2,14 +2,12 @@
 
 import codecs
 import os
-import threading
 from pathlib import Path
 
 import pytest
 
 from relevo.api import schema
 from relevo.api.client import request_daemon
-from relevo.daemon.pid_files import remove_pid_file, write_pid_file
 from relevo.errors import ConfigurationError, ControlError, HostError
 from relevo.host.files import host_facts
 from relevo.host.files.atomic_write import write_atomically
@@ -59,45 +57,16 @@ def test_read_key_rejects_missing_and_non_regular_files(tmp_path: Path) -> None:
         read_key(str(pipe))
 
 
-def test_pid_file_is_written_atomically_and_fifo_is_preserved(tmp_path):
-    file = tmp_path / "pid"
-    file.write_text("17\n")
-    seen = set()
-    done = threading.Event()
-
-    def read():
-        while not done.is_set():
-            seen.add(file.read_text())
-
-    reader = threading.Thread(target=read)
-    reader.start()
-    for _ in range(300):
-        write_pid_file(file, 17)
-    done.set()
-    reader.join()
-    assert seen == {"17\n"}
-    assert [path.name for path in tmp_path.iterdir()] == ["pid"]
-    pipe = tmp_path / "pipe"
-    os.mkfifo(pipe)
-    reader_end = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
-    write_pid_file(pipe, 5)
-    remove_pid_file(pipe)
-    assert (os.read(reader_end, 10), pipe.is_fifo()) == (b"5\n", True)
-    os.close(reader_end)
-    with pytest.raises(HostError, match="cannot write"):
-        write_pid_file(tmp_path / "no" / "pid", 1)
-
-
 @pytest.mark.parametrize("path", ["/proc/version", "/proc/kmsg", "/sys/kernel/notes", "/dev/null", "/proc/self/environ"])
 def test_pseudo_files_are_rejected_as_configuration(tmp_path: Path, path: str) -> None:
     link = tmp_path / "link.conf"
     link.symlink_to(path)
     for name in (path, str(link)):
-        with pytest.raises(ConfigurationError, match="files in /proc, /sys and /dev"):
+        with pytest.raises(ConfigurationError, match="/proc, /sys and /dev"):
             read_configuration(name)
         (included,) = read_included(name, str(tmp_path / "main.conf"))
         assert included.text == ""
-        assert "files in /proc, /sys and /dev" in included.error or included.missing or "executable" in included.error
+        assert "/proc, /sys and /dev" in included.error or included.missing or "executable" in included.error
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
@@ -105,13 +74,6 @@ def test_atomic_write_sets_owner_and_mode(tmp_path: Path) -> None:
     write_atomically(tmp_path / "file", b"x", 0o640, (1, 2))
     status = (tmp_path / "file").stat()
     assert (status.st_mode & 0o777, status.st_uid, status.st_gid) == (0o640, 1, 2)
-
-
-def test_failed_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
-    (tmp_path / "directory").mkdir()
-    with pytest.raises(OSError, match="directory"):
-        write_atomically(tmp_path / "directory", b"x", 0o600)
-    assert [path.name for path in tmp_path.iterdir()] == ["directory"]
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o640, 0o604, 0o660])

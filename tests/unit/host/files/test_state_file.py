@@ -6,9 +6,8 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from relevo.daemon.state_store import StateStore
 from relevo.host.files import state_file
-from relevo.host.files.state_file import Change, StateFile, StateName, unsaved_names
+from relevo.host.files.state_file import Change, StateFile, unsaved_names
 
 FULL = OSError(errno.ENOSPC, "disk full")
 
@@ -83,53 +82,3 @@ def test_append_does_not_follow_a_symbolic_link(tmp_path):
     file.path.symlink_to("target")
     write(file, Change(b"1\n", append=True))
     assert (bool(file.error), file.path.exists()) == (True, False)
-
-
-def test_store_has_one_retry_timer_of_5_s_and_reports_each_change_once(tmp_path, fsync):
-    timers, reports = [], []
-    store = StateStore(tmp_path, tmp_path, reports.append, lambda *timer: timers.append(timer))
-    with full_disk():
-        store.write("a", b"1")
-        store.write("b", b"2")
-        timers[0][1]()
-    assert [delay_s for delay_s, _ in timers] == [5, 5]
-    timers[1][1]()
-    assert [getattr(report, "reason", "") for report in reports] == [f"{tmp_path}/a: disk full", ""]
-    assert fsync.called
-
-
-@pytest.mark.parametrize(
-    ("limit", "pending", "rotates"),
-    [(2, "", True), (3, "", False), (2, StateName.EVENTS, False), (2, StateName.OLDER_EVENTS, False)],
-)
-def test_file_is_rotated_at_its_limit_unless_a_change_is_pending(tmp_path, limit, pending, rotates):
-    store = StateStore(tmp_path, tmp_path, Mock(), Mock())
-    store.append(StateName.EVENTS, b"1\n")
-    if pending:
-        with full_disk():
-            store.append(pending, b"2\n")
-    store.rotate(StateName.EVENTS, StateName.OLDER_EVENTS, limit)
-    assert (tmp_path / StateName.OLDER_EVENTS).exists() is rotates
-
-
-@pytest.mark.parametrize(("error", "damaged"), [(errno.EIO, 2), (errno.EMFILE, 0), (errno.ENOMEM, 0)])
-def test_lack_of_resources_is_not_damage(tmp_path, error, damaged):
-    store = StateStore(tmp_path, tmp_path, Mock())
-    store.load(StateName.OVERRIDES, int)
-    store.load_lines(StateName.EVENTS)
-    for name in (StateName.OVERRIDES, StateName.EVENTS):
-        (tmp_path / name).write_bytes(b"1\n")
-    with patch.object(state_file, "open_regular", side_effect=OSError(error, "cause")):
-        store.close()
-    assert len(list(tmp_path.glob("*.damaged"))) == damaged
-
-
-@pytest.mark.usefixtures("fsync")
-def test_damaged_lines_are_counted_and_removed_before_the_next_append(tmp_path):
-    reports, path = [], tmp_path / StateName.EVENTS
-    store = StateStore(tmp_path, tmp_path, reports.append)
-    store.load_lines(StateName.EVENTS)
-    path.write_bytes(b"{}\n{\n{}\n")
-    store.append(StateName.EVENTS, b"[]\n")
-    text = f"{path} is damaged (1 of its 3 lines are not valid JSON), and is kept as events.jsonl.damaged"
-    assert (path.read_bytes(), reports[0].text, reports[1].reason) == (b"{}\n{}\n[]\n", text, text)

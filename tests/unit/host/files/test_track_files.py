@@ -1,30 +1,12 @@
-"""``track_file`` on a real file system with real inotify."""
+"""Reading and creating the file of a ``track_file``."""
 
 import os
-import select
 
 import pytest
 
 from relevo.errors import HostError
 from relevo.host.files.track_files import read_number, write_initial_value
-from relevo.host.files.watched_files import FileWatcher
 from relevo.model import TrackFile
-
-
-@pytest.fixture
-def watcher():
-    watcher = FileWatcher()
-    yield watcher
-    watcher.close()
-
-
-def names(found):
-    return [os.path.basename(file) for file in found]
-
-
-def wait_for_events(watcher):
-    readable, _, _ = select.select([watcher.fileno()], [], [], 10.0)
-    assert readable, "no event"
 
 
 @pytest.mark.parametrize(
@@ -53,59 +35,6 @@ def test_non_regular_file_reads_as_0_without_blocking(tmp_path):
     assert [read_number(str(tmp_path / name)) for name in ("pipe", "missing", ".")] == [0, 0, 0]
     assert read_number("/dev/zero") == 0
     assert read_number("with\0nul") == 0
-
-
-def test_write_rename_and_removal_are_reported(watcher, tmp_path):
-    a, b = str(tmp_path / "a"), str(tmp_path / "b")
-    watcher.watch((a, b))
-    assert watcher.changed() == []
-    (tmp_path / "a").write_text("1")
-    wait_for_events(watcher)
-    assert names(watcher.changed()) == ["a"]
-    (tmp_path / "other").write_text("1")
-    assert names(watcher.changed()) == []
-    (tmp_path / "other").rename(tmp_path / "b")
-    assert names(watcher.changed()) == ["b"]
-    (tmp_path / "a").unlink()
-    assert names(watcher.changed()) == ["a"]
-
-
-def test_write_is_reported_only_after_close(watcher, tmp_path):
-    watcher.watch((str(tmp_path / "a"),))
-    with open(tmp_path / "a", "w") as file:
-        file.write("5")
-        file.flush()
-        assert watcher.changed() == []
-    assert names(watcher.changed()) == ["a"]
-
-
-def test_directory_created_later_is_watched_after_sweep(watcher, tmp_path):
-    directory = tmp_path / "later"
-    watcher.watch((str(directory / "a"),))
-    assert names(watcher.sweep()) == ["a"]
-    directory.mkdir()
-    assert names(watcher.sweep()) == ["a"]  # it may already contain the file
-    assert watcher.sweep() == []
-    (directory / "a").write_text("3")
-    assert names(watcher.changed()) == ["a"]
-
-
-def test_removed_directory_reports_its_files(watcher, tmp_path):
-    directory = tmp_path / "goes"
-    directory.mkdir()
-    (directory / "a").write_text("3")
-    watcher.watch((str(directory / "a"),))
-    (directory / "a").unlink()
-    directory.rmdir()
-    assert names(watcher.changed()) == ["a"]
-    assert names(watcher.sweep()) == ["a"]
-
-
-def test_watch_replaces_previous_files(watcher, tmp_path):
-    watcher.watch((str(tmp_path / "a"),))
-    watcher.watch((str(tmp_path / "b"),))
-    (tmp_path / "a").write_text("3")
-    assert watcher.changed() == []
 
 
 # -- init_file --------------------------------------------------------------------------------------------------------

@@ -1,7 +1,10 @@
-"""File watching with symlinks, replaced directories and the inotify limit."""
+"""File watching with real inotify, also with symlinks, replaced directories and the inotify limit."""
 
 import contextlib
 import errno
+import os
+import select
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,10 +13,7 @@ from relevo.host.files.watched_files import FileWatcher
 
 
 def test_sweep_reports_files_when_inotify_is_unavailable(tmp_path, monkeypatch):
-    def refuse():
-        raise OSError(errno.EMFILE, "Too many open files")
-
-    monkeypatch.setattr(libc, "open_inotify", refuse)
+    monkeypatch.setattr(libc, "open_inotify", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
     file = str(tmp_path / "a")
     watcher = FileWatcher()
     watcher.watch([file])
@@ -27,6 +27,63 @@ def test_sweep_reports_files_when_inotify_is_unavailable(tmp_path, monkeypatch):
 def watcher():
     with contextlib.closing(FileWatcher()) as watcher:
         yield watcher
+
+
+def names(found):
+    return [os.path.basename(file) for file in found]
+
+
+def test_write_rename_and_removal_are_reported(watcher, tmp_path):
+    a, b = str(tmp_path / "a"), str(tmp_path / "b")
+    watcher.watch((a, b))
+    assert watcher.changed() == []
+    (tmp_path / "a").write_text("1")
+    assert select.select([watcher.fileno()], [], [], 10.0)[0]
+    assert names(watcher.changed()) == ["a"]
+    (tmp_path / "other").write_text("1")
+    assert names(watcher.changed()) == []
+    (tmp_path / "other").rename(tmp_path / "b")
+    assert names(watcher.changed()) == ["b"]
+    (tmp_path / "a").unlink()
+    assert names(watcher.changed()) == ["a"]
+
+
+def test_write_is_reported_only_after_close(watcher, tmp_path):
+    watcher.watch((str(tmp_path / "a"),))
+    with open(tmp_path / "a", "w") as file:
+        file.write("5")
+        file.flush()
+        assert watcher.changed() == []
+    assert names(watcher.changed()) == ["a"]
+
+
+def test_directory_created_later_is_watched_after_sweep(watcher, tmp_path):
+    directory = tmp_path / "later"
+    watcher.watch((str(directory / "a"),))
+    assert names(watcher.sweep()) == ["a"]
+    directory.mkdir()
+    assert names(watcher.sweep()) == ["a"]  # it may already contain the file
+    assert watcher.sweep() == []
+    (directory / "a").write_text("3")
+    assert names(watcher.changed()) == ["a"]
+
+
+def test_removed_directory_reports_its_files(watcher, tmp_path):
+    directory = tmp_path / "goes"
+    directory.mkdir()
+    (directory / "a").write_text("3")
+    watcher.watch((str(directory / "a"),))
+    (directory / "a").unlink()
+    directory.rmdir()
+    assert names(watcher.changed()) == ["a"]
+    assert names(watcher.sweep()) == ["a"]
+
+
+def test_watch_replaces_previous_files(watcher, tmp_path):
+    watcher.watch((str(tmp_path / "a"),))
+    watcher.watch((str(tmp_path / "b"),))
+    (tmp_path / "a").write_text("3")
+    assert watcher.changed() == []
 
 
 def test_change_of_symlink_target_is_reported(watcher, tmp_path):

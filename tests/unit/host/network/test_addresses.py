@@ -7,6 +7,7 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,14 +22,17 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 
 @pytest.fixture
-def table(lone_host: None) -> Iterator[tuple[AddressTable, int]]:
-    opened = AddressTable()
-    yield opened, socket.if_nametoindex("eth0")
-    opened.close()
+def addresses(lone_host: None) -> Iterator[AddressTable]:
+    with contextlib.closing(AddressTable()) as table:
+        yield table
 
 
-def test_remove_all_keeps_the_hosts_own_address(table: tuple[AddressTable, int]) -> None:
-    addresses, index = table
+@pytest.fixture
+def index(lone_host: None) -> int:
+    return socket.if_nametoindex("eth0")
+
+
+def test_remove_all_keeps_the_hosts_own_address(addresses: AddressTable, index: int) -> None:
     Path("/proc/sys/net/ipv4/conf/all/promote_secondaries").write_text("0")
     Path("/proc/sys/net/ipv4/conf/eth0/promote_secondaries").write_text("0")
     *virtual, own = (InterfaceAddress(index, f"10.9.0.{number}", 24) for number in (1, 2, 3))
@@ -40,8 +44,7 @@ def test_remove_all_keeps_the_hosts_own_address(table: tuple[AddressTable, int])
 
 @pytest.mark.skipif(kernel_version() < (5, 18), reason="this kernel does not store address protocols")
 @pytest.mark.parametrize(("ours", "foreign"), [("10.9.0.1", "10.9.0.2"), ("fd09::1", "fd09::2")])
-def test_own_addresses_are_marked_and_foreign_ones_are_not(table: tuple[AddressTable, int], ours: str, foreign: str) -> None:
-    addresses, index = table
+def test_own_addresses_are_marked_and_foreign_ones_are_not(addresses: AddressTable, index: int, ours: str, foreign: str) -> None:
     subprocess.run(["ip", "address", "add", f"{foreign}/24", "dev", "eth0"], check=True)
     for address in (ours, foreign):
         addresses.add(InterfaceAddress(index, address, 24))
@@ -60,8 +63,9 @@ def test_own_addresses_are_marked_and_foreign_ones_are_not(table: tuple[AddressT
         ("fd09::1", 64, rtnetlink.DEPRECATED | rtnetlink.NO_PREFIX_ROUTE | rtnetlink.HOME),
     ],
 )
-def test_address_is_listed_as_requested(table: tuple[AddressTable, int], address: str, prefix_length: int, flags: int) -> None:
-    addresses, index = table
+def test_address_is_listed_as_requested(
+    addresses: AddressTable, index: int, address: str, prefix_length: int, flags: int
+) -> None:
     wanted = InterfaceAddress(index, address, prefix_length, flags=flags)
     addresses.add(wanted)
     (found,) = [each for each in addresses.addresses({index: "eth0"}) if each.set.address == address]
@@ -75,8 +79,7 @@ def test_address_is_listed_as_requested(table: tuple[AddressTable, int], address
     assert all(each.set.address != address for each in addresses.addresses({index: "eth0"}))
 
 
-def test_point_to_point_address_keeps_its_peer(table: tuple[AddressTable, int]) -> None:
-    addresses, index = table
+def test_point_to_point_address_keeps_its_peer(addresses: AddressTable, index: int) -> None:
     wanted = InterfaceAddress(index, "10.9.0.1", 32, peer="10.9.0.2")
     addresses.add(wanted)
     assert wanted in [each.set for each in addresses.addresses({index: "eth0"})]
@@ -85,8 +88,7 @@ def test_point_to_point_address_keeps_its_peer(table: tuple[AddressTable, int]) 
 
 
 @pytest.mark.parametrize("forwards", [False, True])
-def test_forwards_ipv6_follows_the_sysctl(table: tuple[AddressTable, int], forwards: bool) -> None:
-    addresses, index = table
+def test_forwards_ipv6_follows_the_sysctl(addresses: AddressTable, index: int, forwards: bool) -> None:
     Path("/proc/sys/net/ipv6/conf/eth0/forwarding").write_text(str(int(forwards)))
     assert addresses.forwards_ipv6(index) is forwards
     assert addresses.forwards_ipv6(9999) is False
@@ -94,17 +96,14 @@ def test_forwards_ipv6_follows_the_sysctl(table: tuple[AddressTable, int], forwa
 
 @pytest.mark.parametrize("promotes", ["0", "1", "cannot be read"])
 def test_secondary_addresses_survive_removal_of_primary(
-    table: tuple[AddressTable, int], monkeypatch: pytest.MonkeyPatch, promotes: str
+    addresses: AddressTable, index: int, monkeypatch: pytest.MonkeyPatch, promotes: str
 ) -> None:
-    def unreadable(*_: object) -> int:
-        raise Malformed(Fault.MISSING_ATTRIBUTE, "setting")
 
-    addresses, index = table
     setting = Path("/proc/sys/net/ipv4/conf/eth0/promote_secondaries")
     Path("/proc/sys/net/ipv4/conf/all/promote_secondaries").write_text("0")
     setting.write_text(before := "1" if promotes == "1" else "0")
     if not promotes.isdigit():
-        monkeypatch.setattr(rtnetlink, "ipv4_setting", unreadable)
+        monkeypatch.setattr(rtnetlink, "ipv4_setting", Mock(side_effect=Malformed(Fault.MISSING_ATTRIBUTE, "setting")))
     first, second = InterfaceAddress(index, "10.9.0.1", 24), InterfaceAddress(index, "10.9.0.2", 24, label="eth0:vip")
 
     def listed() -> list[tuple[InterfaceAddress, bool]]:
@@ -118,16 +117,14 @@ def test_secondary_addresses_survive_removal_of_primary(
     assert (listed(), setting.read_text().strip()) == ([(second, False)], before)
 
 
-def test_disabled_ipv6_error_has_a_hint(table: tuple[AddressTable, int]) -> None:
-    addresses, index = table
+def test_disabled_ipv6_error_has_a_hint(addresses: AddressTable, index: int) -> None:
     Path("/proc/sys/net/ipv6/conf/eth0/disable_ipv6").write_text("1")
     with pytest.raises(HostError, match="cannot add fd09::1/64") as refused:
         addresses.add(InterfaceAddress(index, "fd09::1", 64))
     assert "disable_ipv6" in refused.value.hint
 
 
-def test_local_networks_exclude_host_and_link_local_prefixes(table: tuple[AddressTable, int]) -> None:
-    addresses, index = table
+def test_local_networks_exclude_host_and_link_local_prefixes(addresses: AddressTable, index: int) -> None:
     declared = {"10.9.0.1": 24, "10.8.0.0": 31, "10.7.0.1": 32, "169.254.0.1": 16, "fd09::1": 64}
     for address, length in declared.items():
         addresses.add(InterfaceAddress(index, address, length))
@@ -136,8 +133,7 @@ def test_local_networks_exclude_host_and_link_local_prefixes(table: tuple[Addres
 
 
 @pytest.mark.slow
-def test_dump_is_complete_during_concurrent_changes(table: tuple[AddressTable, int]) -> None:
-    addresses, index = table
+def test_dump_is_complete_during_concurrent_changes(addresses: AddressTable, index: int) -> None:
     permanent = {f"10.9.{number // 200}.{number % 200 + 1}" for number in range(900)}
     for address in permanent:
         addresses.add(InterfaceAddress(index, address, 32))

@@ -6,6 +6,7 @@ import errno
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -71,10 +72,7 @@ def test_link_is_listed_as_requested(interfaces: Interfaces, links: VirtualLinks
 def test_macvlan_is_created_without_ipv6_support(
     interfaces: Interfaces, links: VirtualLinks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(*_: object) -> bytes:
-        raise NetlinkError(errno.EAFNOSUPPORT)
-
-    monkeypatch.setattr(rtnetlink, "disable_address_generation", refuse)
+    monkeypatch.setattr(rtnetlink, "disable_address_generation", Mock(side_effect=NetlinkError(errno.EAFNOSUPPORT)))
     links.execute(AddLink(MACVLAN, link_here().index))
     assert interfaces.find(MACVLAN.name) is not None
 

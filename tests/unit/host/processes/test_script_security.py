@@ -39,6 +39,10 @@ RESOLVING = GlobalDefs(script_user="root", enable_script_security=True)
 FOLLOWING = GlobalDefs(script_user="root", enable_script_security=True, processes=Processes(use_symlink_paths=True))
 
 
+def writable(path: Path | str) -> str:
+    return f"{path} is writable by users other than root"
+
+
 @ROOT_ONLY
 @pytest.mark.parametrize(("user", "group"), [("no-such-user", ""), ("nobody", "no-such-group")])
 def test_unknown_user_or_group_is_an_error(user: str, group: str) -> None:
@@ -65,13 +69,13 @@ def test_parent_directories_and_symlink_target_must_be_owned_by_root(tmp_path: P
     inner.mkdir()
     inner.chmod(0o777)
     safe = write_script(inner / "safe", "exit 0")
-    assert security_error([safe]) == f"{inner} is writable by users other than root"
+    assert security_error([safe]) == writable(inner)
     inner.chmod(0o755)
     os.chown(safe, 65_534, -1)
-    assert security_error([safe]) == f"{safe} is writable by users other than root"
+    assert security_error([safe]) == writable(safe)
     link = tmp_path / "link"
     link.symlink_to(safe)
-    assert security_error([str(link)]) == f"{safe} is writable by users other than root"
+    assert security_error([str(link)]) == writable(safe)
 
 
 @ROOT_ONLY
@@ -82,7 +86,7 @@ def test_script_in_sticky_root_directory_is_secure_as_in_keepalived(tmp_path: Pa
     shared.chmod(0o1777)
     assert security_error([safe]) == ""
     Path(safe).chmod(0o1777)
-    assert security_error([safe]) == f"{safe} is writable by users other than root", "the sticky bit applies to directories only"
+    assert security_error([safe]) == writable(safe), "the sticky bit applies to directories only"
 
 
 @ROOT_ONLY
@@ -90,7 +94,7 @@ def test_script_writable_by_non_root_group_is_insecure(tmp_path: Path) -> None:
     one = write_script(tmp_path / "one", "exit 0")
     Path(one).chmod(0o775)
     os.chown(one, 0, 65_534)
-    assert security_error([one]) == f"{one} is writable by users other than root"
+    assert security_error([one]) == writable(one)
 
 
 @ROOT_ONLY
@@ -126,7 +130,7 @@ def test_world_writable_script_cannot_run_as_root_through_a_shell(tmp_path: Path
     script.write_text("#!/bin/sh\n")
     script.chmod(0o777)
     defaults = GlobalDefs(enable_script_security=True, script_user="root")
-    with pytest.raises(InsecureDependency, match="is writable by users other than root"):
+    with pytest.raises(InsecureDependency, match="is writable"):
         prepare(Script(("/bin/sh", str(script))), defaults)
     with pytest.raises(HostError) as direct:
         prepare(Script((str(script),)), defaults)
@@ -169,7 +173,7 @@ def test_every_link_on_the_way_to_a_script_is_checked(tree: Path, interpreter: t
         str(tree / "user/missing"),
     )
     for path in paths:
-        assert security_error([*interpreter, path]) == f"{tree}/user is writable by users other than root"
+        assert security_error([*interpreter, path]) == writable(tree / "user")
 
 
 @ROOT_ONLY
@@ -198,7 +202,7 @@ def test_link_loop_and_nul_byte_are_reported(tree: Path) -> None:
 def test_relative_path_is_checked_from_the_root_directory(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tree / "user")
     for argv in (["./script"], ["/bin/sh", "script"], ["../root/script"]):
-        assert security_error(argv) == f"{tree}/user is writable by users other than root"
+        assert security_error(argv) == writable(tree / "user")
     assert security_error(["/bin/sh", "-c", "exit 0"]) == ""
 
 
@@ -207,14 +211,14 @@ def test_relative_path_is_checked_from_the_root_directory(tree: Path, monkeypatc
 def test_interpreter_in_the_first_line_is_checked(tree: Path, line: str) -> None:
     script = tree / "root/script"
     script.write_text(line.replace("USER", str(tree / "user")))
-    assert security_error([str(script)]) == f"{tree}/user is writable by users other than root"
+    assert security_error([str(script)]) == writable(tree / "user")
     script.write_text(f"#!{script}")
     assert security_error([str(script)]) == "", "the check ends although the script is its own interpreter"
 
 
 @ROOT_ONLY
 def test_script_that_runs_with_the_group_root_is_checked_as_in_keepalived(tree: Path) -> None:
-    with pytest.raises(HostError, match="is writable by users other than root"):
+    with pytest.raises(HostError, match="is writable"):
         prepare(Script((str(tree / "user/script"),), "nobody", "root"), GlobalDefs(enable_script_security=True))
 
 
@@ -225,7 +229,7 @@ def test_write_access_through_an_acl_is_insecure(tree: Path) -> None:
     assert security_error([script]) == ""
     entries = ((0x01, 7, -1), (0x02, 7, NOBODY), (0x04, 5, -1), (0x10, 7, -1), (0x20, 5, -1))  # setfacl -m u:nobody:rwx
     os.setxattr(directory, "system.posix_acl_access", struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *e) for e in entries))
-    assert security_error([script]) == f"{directory} is writable by users other than root"
+    assert security_error([script]) == writable(directory)
 
 
 @ROOT_ONLY
@@ -323,7 +327,7 @@ def test_resolved_file_is_checked_at_every_run(tmp_path: Path, script: Script) -
     use_scripts([script], RESOLVING)
     switch(tmp_path / "current", "new")
     os.chown(tmp_path / "old", 65_534, -1)
-    with pytest.raises(HostError, match="/old is writable by users other than root"):
+    with pytest.raises(HostError, match="/old is writable"):
         output(script)
 
 
