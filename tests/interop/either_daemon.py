@@ -1,22 +1,55 @@
-"""Runs one test with Relevo and, under ``make proof``, with keepalived: one VRRP instance in a private network namespace."""
+"""Selects Relevo or keepalived by name, and runs one test with both: one VRRP instance in a private network namespace."""
 
 from __future__ import annotations
 
 import contextlib
-import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.conftest import program, shell
-from tests.support.waiting import wait_until
-from tests.unit.in_process_daemon import RunningDaemon
+from tests.support.daemon import RELEVO
+from tests.support.network import Host
+from tests.support.site import Node
 
 OWN, VIP = "10.4.0.1", "10.4.0.100"
 
-Start = Callable[[str], Callable[[], int]]
-"""Starts a daemon with a configuration, and returns a function that returns the PID of its VRRP process."""
+Start = Callable[[str], Node]
+"""Starts a daemon with a configuration."""
+
+
+def program_of(name: str, *keepalived_options: str) -> tuple[str, ...]:
+    """Return ``Node.program`` for "relevo" or "keepalived". Skip the test if keepalived is not installed."""
+    return RELEVO if name == "relevo" else (program("keepalived"), *keepalived_options)
+
+
+def keepalived_command_of(name: str) -> str:
+    """Return the executable of "relevo" or "keepalived" that accepts keepalived's command line."""
+    return str(Path(sys.executable).with_name("relevo-keepalived")) if name == "relevo" else program("keepalived")
+
+
+class CurrentHost(Host):
+    """The network namespace that the test is already in, such as that of ``lone_host``."""
+
+    def __init__(self) -> None:
+        self.name = "local"
+        self._processes = []
+
+    def inside(self) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext()
+
+
+@contextlib.contextmanager
+def local_node(directory: Path, command: tuple[str, ...] = RELEVO) -> Iterator[Node]:
+    """Yield a node in the current namespace. After the block, its daemon is stopped and its log is printed."""
+    node = Node(CurrentHost(), directory, OWN, VIP, command)
+    try:
+        yield node
+    finally:
+        node.stop()
+        sys.stdout.write(node.log())
 
 
 def configuration(global_defs: str = "", instance: str = "", interface: str = "eth0") -> str:
@@ -41,8 +74,10 @@ def has_vip() -> bool:
     return f"{VIP}/" in shell("ip -o address")
 
 
-def vrrp_pid(daemon: RunningDaemon) -> int:
-    return next(worker.pid for worker in daemon.wait_for(lambda snapshot: snapshot.workers).workers if worker.role == "vrrp")
+def vrrp_pid(node: Node) -> int:
+    if node.runs_keepalived:
+        return int((node.directory / "vrrp_pid").read_text())
+    return next(worker.pid for worker in node.snapshot().workers if worker.role == "vrrp")
 
 
 @pytest.fixture
@@ -52,19 +87,11 @@ def host(lone_host: None) -> None:
 
 @pytest.fixture(params=["relevo", pytest.param("keepalived", marks=pytest.mark.full)])
 def start(request: pytest.FixtureRequest, host: None, tmp_path: Path) -> Iterator[Start]:
-    with contextlib.ExitStack() as running:
+    with local_node(tmp_path, program_of(request.param, "--vrrp")) as node:
 
-        def relevo(text: str) -> Callable[[], int]:
-            daemon = running.enter_context(RunningDaemon(tmp_path, text))
-            vrrp_pid(daemon)
-            return lambda: vrrp_pid(daemon)
+        def start_with(text: str) -> Node:
+            node.file.write_text(text)
+            node.start()
+            return node
 
-        def keepalived(text: str) -> Callable[[], int]:
-            file, pid_file = tmp_path / "keepalived.conf", tmp_path / "vrrp.pid"
-            file.write_text(text)
-            command = [program("keepalived"), "-nlGP", "-f", file, "-p", tmp_path / "main.pid", "-r", pid_file]
-            running.callback(running.enter_context(subprocess.Popen(command)).terminate)
-            wait_until(pid_file.exists, 30, "keepalived has started")
-            return lambda: int(pid_file.read_text())
-
-        yield relevo if request.param == "relevo" else keepalived
+        yield start_with

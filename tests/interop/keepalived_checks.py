@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import selectors
-import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from relevo.planes import ipvs
-from tests.conftest import program
+from tests.interop.either_daemon import local_node, program_of
+from tests.support.site import Node
 
 STARTS_UP_VIP, STARTS_DOWN_VIP = "10.255.0.1", "10.255.0.2"
 """Each server is behind both VIPs: initially up behind the first, and initially down (``alpha``) behind the second."""
@@ -41,31 +41,29 @@ def skip_without_ipvs() -> None:
 
 def keepalived_check_results(servers: Sequence[str], directory: Path) -> list[bool]:
     """Return whether each ``real_server`` block passes its check in keepalived. keepalived's log is printed."""
-    events, file = directory / "events", directory / "keepalived.conf"
+    events = directory / "events"
     text = f"global_defs {{\n    lvs_notify_fifo {events}\n}}\n"
     for port, server in enumerate(servers, 1):
         text += VIRTUAL_SERVER.format(virtual=STARTS_UP_VIP, port=port, alpha="", server=server)
         text += VIRTUAL_SERVER.format(virtual=STARTS_DOWN_VIP, port=port, alpha="alpha", server=server)
-    file.write_text(text)
     os.mkfifo(events)
-    fifo = os.open(events, os.O_RDWR | os.O_NONBLOCK)
-    process = subprocess.Popen([program("keepalived"), "-CnlD", "-f", file, "-p", directory / "pid", "-c", directory / "pid.c"])
-    try:
-        return _read_results(fifo, process, servers)
-    finally:
-        process.terminate()
-        process.wait(timeout=30)
-        os.close(fifo)
+    with (
+        open(os.open(events, os.O_RDWR | os.O_NONBLOCK), "rb") as fifo,
+        local_node(directory, program_of("keepalived", "--check", "--log-detail")) as node,
+    ):
+        node.file.write_text(text)
+        node.start()
+        return _read_results(fifo.fileno(), node, servers)
 
 
-def _read_results(fifo: int, process: subprocess.Popen[bytes], servers: Sequence[str]) -> list[bool]:
+def _read_results(fifo: int, node: Node, servers: Sequence[str]) -> list[bool]:
     """Read events until every server has made a transition from its initial state."""
     results: dict[int, bool] = {}
     text, deadline = "", time.monotonic() + TIMEOUT_S
     with selectors.DefaultSelector() as selector:
         selector.register(fifo, selectors.EVENT_READ)
         while waiting := [server for port, server in enumerate(servers, 1) if port not in results]:
-            assert process.poll() is None, "keepalived has exited"
+            assert node.is_running, "keepalived has exited"
             assert time.monotonic() < deadline, f"no check result for {waiting}"
             if not selector.select(timeout=1.0):
                 continue

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.conftest import program
+from tests.interop.either_daemon import keepalived_command_of
 from tests.support.waiting import wait_until
 
 KEEPALIVED_MIB = ".1.3.6.1.4.1.9586.100.5"
@@ -103,9 +104,8 @@ class SnmpHost:
     def start_daemon(self, daemon: str, configuration: str, *options: str) -> None:
         """Start ``keepalived`` or ``relevo`` with keepalived's command line."""
         self.write(configuration)
-        command = program("keepalived") if daemon == "keepalived" else str(Path(sys.executable).with_name("relevo-keepalived"))
         pids = [word for letter in "prcb" for word in (f"-{letter}", str(self.directory / f"{letter}.pid"))]
-        self.start("daemon", command, "-n", "-l", "-G", "-f", str(self.file), *pids, *options)
+        self.start("daemon", keepalived_command_of(daemon), "-n", "-l", "-G", "-f", str(self.file), *pids, *options)
 
     def relevo(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         run_directory = next(self.directory.glob("run*"), self.directory / "run")

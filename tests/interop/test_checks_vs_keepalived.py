@@ -14,11 +14,11 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.fsm.check import Result
-from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.model import Check
 from relevo.probes import run_probe
 from tests.interop.keepalived_checks import STARTS_UP_VIP, VIRTUAL_SERVER, keepalived_check_results, skip_without_ipvs
 from tests.interop.misbehaving_servers import ADDRESS, BEHAVIOURS, LONG_TIMEOUT_S, TIMEOUT_S, Behaviour, Servers
+from tests.support.network import Host, Network
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -66,21 +66,17 @@ def real_server(behaviour: Behaviour, port: int) -> str:
 
 
 @pytest.fixture(scope="module")
-def spaces(namespace_refusal: str) -> Iterator[NetworkNamespaces]:
+def host(namespace_refusal: str) -> Iterator[Host]:
     """A network namespace with only a loopback interface."""
     if namespace_refusal or os.geteuid() != 0:
         pytest.skip(namespace_refusal or "not root")
-    made = NetworkNamespaces()
-    made.create("checks")
-    with made.inside("checks"), netlink() as ip:
-        bring_up(ip, "lo")
-    yield made
-    made.close()
+    with Network() as network:
+        yield network.add_host("checks")
 
 
 @pytest.fixture(scope="module")
-def servers(spaces: NetworkNamespaces) -> Iterator[Servers]:
-    with spaces.inside("checks"):
+def servers(host: Host) -> Iterator[Servers]:
+    with host.inside():
         made = Servers()
     yield made
     made.close()
@@ -96,8 +92,8 @@ def check_of(behaviour: Behaviour, port: int) -> Check:
 
 
 @pytest.mark.parametrize("behaviour", BEHAVIOURS, ids=lambda behaviour: behaviour.name)
-def test_relevo_check_has_the_expected_result(spaces: NetworkNamespaces, servers: Servers, behaviour: Behaviour) -> None:
-    with spaces.inside("checks"):
+def test_relevo_check_has_the_expected_result(host: Host, servers: Servers, behaviour: Behaviour) -> None:
+    with host.inside():
         result: Result = asyncio.run(run_probe(check_of(behaviour, servers.ports[behaviour.name])))
     assert result.passed == behaviour.passes, result
 
@@ -105,12 +101,12 @@ def test_relevo_check_has_the_expected_result(spaces: NetworkNamespaces, servers
 @pytest.mark.slow
 @pytest.mark.parametrize("timeout_s", [TIMEOUT_S, LONG_TIMEOUT_S])
 def test_keepalived_results_differ_only_for_known_behaviours(
-    spaces: NetworkNamespaces, servers: Servers, tmp_path: Path, timeout_s: int
+    host: Host, servers: Servers, tmp_path: Path, timeout_s: int
 ) -> None:
     """keepalived starts all checks at once, so those with a short timeout must not wait for the others to be served."""
     skip_without_ipvs()
     behaviours = [behaviour for behaviour in BEHAVIOURS if behaviour.timeout_s == timeout_s]
-    with spaces.inside("checks"):
+    with host.inside():
         results = keepalived_check_results([real_server(server, servers.ports[server.name]) for server in behaviours], tmp_path)
     differing = {server.name for server, passed in zip(behaviours, results, strict=True) if passed != server.passes}
     assert differing == set(DIFFERENCES) & {behaviour.name for behaviour in behaviours}

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.conftest import program, shell
+from tests.conftest import shell
 from tests.interop import either_daemon
-from tests.interop.either_daemon import VIP, configuration, has_vip
+from tests.interop.either_daemon import VIP, configuration, has_vip, keepalived_command_of, local_node
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("host")]
@@ -26,17 +24,13 @@ def test_stop_keeps_the_vip_removes_static_addresses_and_runs_notify_stop(tmp_pa
     instance = f'notify_stop "/usr/bin/touch {tmp_path}/stopped"\nvirtual_routes {{\n{ROUTE} dev eth0\n}}\n'
     text = configuration("script_user root", instance + ("" if interface == "eth0" else "use_vmac"))
     (file := tmp_path / "keepalived.conf").write_text(f"{text}\nstatic_ipaddress {{\n{STATIC} dev eth0\n}}\n")
-    command = program("keepalived") if daemon == "keepalived" else Path(sys.executable).with_name("relevo-keepalived")
     environment = os.environ | {"RELEVO_RUN_DIR": f"{tmp_path}/run", "RELEVO_STATE_DIR": f"{tmp_path}/state"}
-    with subprocess.Popen(
-        [command, "-nlGPV", "-f", file, "-p", tmp_path / "p", "-r", tmp_path / "r"], env=environment
-    ) as process:
-        try:
-            wait_until(lambda: has_vip() and ROUTE in shell("ip route"), 60, "the node is master")
-            assert STATIC in shell("ip address")
-        finally:
-            process.terminate()
-    assert process.returncode == 0
+    with local_node(tmp_path) as node:
+        pid_files = ("-p", tmp_path / "p", "-r", tmp_path / "r")
+        node.start_program([keepalived_command_of(daemon), "-nlGPV", "-f", file, *pid_files], env=environment)
+        wait_until(lambda: has_vip() and ROUTE in shell("ip route"), 60, "the node is master")
+        assert STATIC in shell("ip address")
+    assert node.process.returncode == 0
     wait_until((tmp_path / "stopped").exists, 60, "notify_stop has run")
     assert VIP in shell(f"ip address show dev {interface} up")
     assert ROUTE in shell("ip route")

@@ -15,7 +15,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -24,6 +24,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.conftest import PATH, program
+from tests.interop.either_daemon import keepalived_command_of
+from tests.interop.keepalived_checks import skip_without_ipvs
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -303,7 +305,7 @@ class Host:
 @contextmanager
 def host(directory: Path, daemon: str, configuration: str) -> Iterator[Host]:
     (directory / "bin").mkdir(parents=True)
-    (directory / "bin" / "keepalived").symlink_to(daemon)
+    (directory / "bin" / "keepalived").symlink_to(keepalived_command_of(daemon))
     (directory / "file.conf").write_text(configuration)
     (directory / "file.conf").chmod(0o644)
     unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
@@ -319,10 +321,11 @@ def host(directory: Path, daemon: str, configuration: str) -> Iterator[Host]:
 
 @contextmanager
 def both_hosts(directory: Path, configuration: str, relevo_lines: str = "") -> Iterator[tuple[Host, Host]]:
-    relevo = str(Path(sys.executable).with_name("relevo-keepalived"))
-    with ExitStack() as stack:
-        theirs = stack.enter_context(host(directory / "keepalived", program("keepalived"), configuration))
-        yield theirs, stack.enter_context(host(directory / "relevo", relevo, configuration + relevo_lines))
+    with (
+        host(directory / "keepalived", "keepalived", configuration) as theirs,
+        host(directory / "relevo", "relevo", configuration + relevo_lines) as ours,
+    ):
+        yield theirs, ours
 
 
 @pytest.fixture(scope="module")
@@ -392,9 +395,7 @@ def test_clear_signal_writes_the_statistics_and_then_resets_them(daemons: tuple[
 
 
 def test_checker_and_bfd_dumps_have_a_subset_of_keepalived_lines(tmp_path: Path) -> None:
-    subprocess.run([program("ipvsadm"), "-L"], capture_output=True, check=False)  # loads the module, if there is one
-    if not Path("/proc/net/ip_vs").exists():
-        pytest.skip("this kernel has no IPVS: tests/uml runs the test")
+    skip_without_ipvs()
     with both_hosts(tmp_path, SERVICES, "global_defs {\n  data_plane ipvs\n}\n") as hosts:
         for each in hosts:
             each.start_daemon(each.directory)

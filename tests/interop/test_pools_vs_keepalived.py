@@ -7,15 +7,12 @@ recovers in each event. ``RELEVO_SEED`` selects another seed.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 import re
 import selectors
-import signal
 import socket
-import subprocess
-import sys
-import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -25,10 +22,12 @@ from typing import Final
 import pytest
 
 from relevo.host.processes import privileges
-from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
-from relevo.planes import ipvs
 from tests.conftest import program
+from tests.interop.either_daemon import program_of
+from tests.interop.keepalived_checks import skip_without_ipvs
 from tests.scale import sized
+from tests.support.clients import repeating
+from tests.support.site import Site
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.slow]
 
@@ -73,41 +72,27 @@ def random_service(number: int) -> tuple[str, str, int]:
 SERVICES: Final = {number: random_service(number) for number in range(1, SCENARIOS + 1)}
 
 
-class Program:
-    """One program in its own network namespace, with its real servers and its notify FIFO."""
+class PoolSite(Site):
+    """One program on a host that also has all real servers, and its notify FIFO."""
 
-    def __init__(self, name: str, argv: list[str], directory: Path, namespaces: NetworkNamespaces, blocks: list[str]) -> None:
-        self.name = name
+    def __init__(self, directory: Path, command: tuple[str, ...]) -> None:
+        super().__init__(directory, nodes=0, has_client=False)
+        self.node = self.add_daemon(self.add_host("node"), "127.0.0.1", command)
+        self.node.host.ip("route add local 10.8.0.0/16 dev lo")
         self.events: Counter[str] = Counter()
-        self._namespaces = namespaces
-        self._listeners: dict[str, socket.socket] = {}
-        self._selector = selectors.DefaultSelector()
-        self._stopped = threading.Event()
-        self._process: subprocess.Popen[bytes] | None = None
-        self.log = directory / f"{name}.log"
-        fifo, file = directory / f"{name}.events", directory / f"{name}.conf"
-        os.mkfifo(fifo)
+        os.mkfifo(fifo := directory / "events")
         self._fifo = os.open(fifo, os.O_RDWR | os.O_NONBLOCK)
-        file.write_text(f"global_defs {{\nlvs_notify_fifo {fifo}\n}}\n{''.join(blocks)}")
-        namespaces.create(name)
-        with namespaces.inside(name), netlink() as net:
-            bring_up(net, "lo")
-            net.route("add", dst="10.8.0.0/16", oif=1, table=255, type="local", scope=254)
-        self._argv = [part.format(file=file, directory=directory) for part in argv]
-        self._thread = threading.Thread(target=self._accept, daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-        with self._namespaces.inside(self.name), self.log.open("wb") as output:
-            self._process = subprocess.Popen(self._argv, stdout=output, stderr=output)
+        self.callback(os.close, self._fifo)
+        blocks = "".join(block for block, _, _ in SERVICES.values())
+        self.node.file.write_text(f"global_defs {{\nlvs_notify_fifo {fifo}\n}}\n{blocks}")
+        self._listeners: dict[str, socket.socket] = {}
+        self._selector = selectors.DefaultSelector()  # one thread serves the hundreds of listeners
+        self.enter_context(repeating(self._accept, pause_s=0))
 
     def _accept(self) -> None:
-        while not self._stopped.is_set():
-            for key, _ in self._selector.select(0.1):
-                try:
-                    key.fileobj.accept()[0].close()  # type: ignore[union-attr]
-                except OSError:
-                    pass  # the listener was closed in the meantime
+        for key, _ in self._selector.select(0.1):
+            with contextlib.suppress(OSError):  # the listener was closed in the meantime
+                key.fileobj.accept()[0].close()
 
     def toggle_server(self, server: str) -> None:
         """Stop a running server, or start a stopped one."""
@@ -116,16 +101,14 @@ class Program:
             self._selector.unregister(present)
             present.close()
             return
-        with self._namespaces.inside(self.name):
-            made = self._listeners[server] = socket.create_server((server, PORT), backlog=64)
+        with self.node.host.inside():
+            made = self._listeners[server] = self.enter_context(socket.create_server((server, PORT), backlog=64))
         made.setblocking(False)
         self._selector.register(made, selectors.EVENT_READ)
 
     def table(self) -> Table:
-        with self._namespaces.inside(self.name):
-            listed = subprocess.run([program("ipvsadm"), "-Ln"], capture_output=True, text=True, check=True).stdout
         found: Table = {}
-        for line in listed.splitlines():
+        for line in self.node.host.run(program("ipvsadm"), "-Ln").splitlines():
             if line.startswith("TCP"):
                 servers = found[line.split()[1]] = {}
             elif server := re.match(r"  -> ([0-9.:]+) +(\w+) +(\d+)", line):
@@ -134,70 +117,27 @@ class Program:
 
     def log_lines(self, number: int) -> list[str]:
         """Return the log lines about a virtual server."""
-        return [line for line in self.log.read_text().splitlines() if f"10.7.0.{number}:" in line or f"10.8.{number}." in line]
+        return [line for line in self.node.log().splitlines() if f"10.7.0.{number}:" in line or f"10.8.{number}." in line]
 
     def read_events(self) -> None:
         """Count the lines that are waiting in the FIFO."""
-        try:
+        with contextlib.suppress(BlockingIOError):
             while data := os.read(self._fifo, 1 << 16):
                 self.events.update(filter(None, data.decode().replace("\0", "").splitlines()))
-        except BlockingIOError:
-            pass
-
-    def stop(self) -> None:
-        """Stop the program and read its shutdown events from the FIFO."""
-        assert self._process is not None
-        self._process.send_signal(signal.SIGTERM)
-        self._process.wait(60)
-        self.read_events()
-
-    def close(self) -> None:
-        if self._process is not None:
-            if self._process.poll() is None:
-                self._process.kill()
-                self._process.wait()
-            self._stopped.set()
-            self._thread.join()
-        for listener in self._listeners.values():
-            listener.close()
-        os.close(self._fifo)
 
 
 @pytest.fixture
-def requires_ipvs() -> None:
-    """Skip the test if the kernel has no IPVS, which keepalived needs."""
-    if ipvs.unavailable_reason():
-        pytest.skip(f"keepalived cannot run virtual servers: {ipvs.unavailable_reason()}")
-
-
-@pytest.fixture
-def sides(requires_ipvs: None, tmp_path: Path) -> Iterator[list[Program]]:
+def sides(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[PoolSite]]:
+    skip_without_ipvs()
     privileges.raise_descriptor_limit()
-    namespaces = NetworkNamespaces()
-    pids = ["-p", "{directory}/pid", "-c", "{directory}/pid.c"]
-    keepalived = [program("keepalived"), "-C", "-n", "-f", "{file}", *pids]
-    relevo = [
-        sys.executable,
-        "-m",
-        "relevo",
-        "run",
-        "-l",
-        "-f",
-        "{file}",
-        "--run-dir",
-        "{directory}/run",
-        "--state-dir",
-        "{directory}/s",
-    ]
-    blocks = [block for block, _, _ in SERVICES.values()]
-    made = [Program(name, argv, tmp_path, namespaces, blocks) for name, argv in (("keepalived", keepalived), ("relevo", relevo))]
-    yield made
-    for side in made:
-        side.close()
-    namespaces.close()
+    with (
+        PoolSite(tmp_path_factory.mktemp("keepalived"), program_of("keepalived", "--check")) as theirs,
+        PoolSite(tmp_path_factory.mktemp("relevo"), program_of("relevo")) as ours,
+    ):
+        yield [theirs, ours]
 
 
-def settle(sides: list[Program]) -> list[Table]:
+def settle(sides: list[PoolSite]) -> list[Table]:
     """Wait until neither table has changed for a while, and for longer if they differ; return both."""
     deadline, since, previous = time.monotonic() + TIMEOUT_S, time.monotonic(), None
     while True:
@@ -212,7 +152,7 @@ def settle(sides: list[Program]) -> list[Table]:
         time.sleep(0.2)
 
 
-def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[Program]) -> None:
+def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[PoolSite]) -> None:
     rng = random.Random(SEED)
     servers = {number: [address(number, server) for server in range(count)] for number, (_, _, count) in SERVICES.items()}
     dead = {server for each in servers.values() for server in each if rng.random() < 0.2}
@@ -234,7 +174,7 @@ def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[Program]) -> N
             for server in each:
                 if server not in dead:
                     side.toggle_server(server)
-        side.start()
+        side.node.start()
     compare("startup")
     for event in range(EVENTS):
         for number, each in servers.items():
@@ -244,7 +184,8 @@ def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[Program]) -> N
                 side.toggle_server(server)
         compare(f"event {event + 1}")
     for side in sides:
-        side.stop()
+        side.node.stop()
+        side.read_events()
     theirs, ours = (side.events for side in sides)
     differing = [f"{line}: {theirs[line]}, {ours[line]}" for line in sorted(theirs | ours) if theirs[line] != ours[line]]
     assert not differing, "FIFO lines with different counts (keepalived, Relevo)\n" + "\n".join(differing)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
+from tests.interop.either_daemon import keepalived_command_of
 from tests.interop.keepalived_checks import skip_without_ipvs
 from tests.support.waiting import wait_until
 
@@ -164,24 +164,11 @@ def records_of(daemon: str, text: str, at_start: str, at_stop: str, directory: P
     records.mkdir()
     records.chmod(0o777)
     (directory / "conf").write_text(text.replace("RECORD", str(recorder)).replace("DIRECTORY", str(directory)))
-    command = [
-        daemon,
-        "-n",
-        "-l",
-        "-f",
-        "conf",
-        "-p",
-        f"{directory}/pid",
-        "-r",
-        f"{directory}/vrrp",
-        "-c",
-        f"{directory}/checkers",
-    ]
+    pid_files = ("-p", directory / "pid", "-r", directory / "vrrp", "-c", directory / "checkers")
+    command = ["env", "--default-signal", keepalived_command_of(daemon), "-n", "-l", "-f", "conf", *pid_files]
     directories = {"RELEVO_RUN_DIR": f"{directory}/run", "RELEVO_STATE_DIR": f"{directory}/state"}
     environment = {"PATH": os.environ["PATH"], "HOME": "/root", "SITE": "a b", **directories}
-    with subprocess.Popen(
-        ["env", "--default-signal", *command], cwd=directory, env=environment, stdin=subprocess.PIPE
-    ) as process:
+    with subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.PIPE) as process:
         try:
             wait_until(lambda: {*at_start.split()} <= set(os.listdir(records)), 60, f"{daemon} has run {at_start}")
         finally:
@@ -194,8 +181,8 @@ def records_of(daemon: str, text: str, at_start: str, at_stop: str, directory: P
 
 def compare(text: str, at_start: str, at_stop: str, directory: Path, *further_differences: tuple[str, str, str]) -> Records:
     """Assert that scripts get the same from both programs, and return keepalived's records."""
-    theirs = records_of(program("keepalived"), text, at_start, at_stop, directory)
-    ours = records_of(str(Path(sys.executable).with_name("relevo-keepalived")), text, at_start, at_stop, directory)
+    theirs = records_of("keepalived", text, at_start, at_stop, directory)
+    ours = records_of("relevo", text, at_start, at_stop, directory)
     assert ours.keys() == theirs.keys()
     differences = {
         (label, theirs[script].get(label), ours[script].get(label)): script

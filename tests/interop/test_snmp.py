@@ -9,7 +9,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +17,7 @@ from typing import Any
 import pytest
 
 from tests.conftest import program, shell
+from tests.interop.either_daemon import keepalived_command_of
 from tests.interop.net_snmp import CHECK, KEEPALIVED_MIB, RFC2787, RFC6527, VRRP, SnmpHost, too_many_servers
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
@@ -278,11 +278,8 @@ def test_router_id_and_sender_default_to_the_fully_qualified_host_name(host: Snm
     (hosts := host.directory / "hosts").write_text(f"127.0.1.1 lb1.example.com {socket.gethostname()}\n")
     host.start_snmpd()
     host.write(f"global_defs {{\nsmtp_server 127.0.0.1\n{SNMP}\n}}\n{INSTANCE}")
-    command = program("keepalived") if daemon == "keepalived" else str(Path(sys.executable).with_name("relevo-keepalived"))
-    options = f"-nlG -f {host.file} -p {host.directory}/p.pid -r {host.directory}/r.pid"
-    host.start(
-        "daemon", program("unshare"), "--mount", "sh", "-c", f"mount --bind {hosts} /etc/hosts && exec {command} {options}"
-    )
+    command = f"{keepalived_command_of(daemon)} -nlG -f {host.file} -p {host.directory}/p.pid -r {host.directory}/r.pid"
+    host.start("daemon", program("unshare"), "--mount", "sh", "-c", f"mount --bind {hosts} /etc/hosts && exec {command}")
     host.wait_for(STATE, MASTER)
     assert host.get(f"{KEEPALIVED_MIB}.1.2.0") == 'STRING: "lb1.example.com"'
     assert host.get(f"{KEEPALIVED_MIB}.1.3.4.0") == 'STRING: "root@lb1.example.com"'

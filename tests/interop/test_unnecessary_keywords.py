@@ -1,6 +1,6 @@
 """Each keyword that Relevo declares unnecessary has a test of the result for which a keepalived user sets it.
 
-Some tests show what Relevo does in place of a missing keyword. The tests that use ``start`` also run with keepalived under
+Some tests show what Relevo does in place of a missing keyword. Most tests that use ``start`` also run with keepalived under
 ``make proof``, with the same file and the same assertions.
 """
 
@@ -35,6 +35,7 @@ from tests.unit.in_process_daemon import RunningDaemon
 
 pytestmark = pytest.mark.namespaces
 host, start = either_daemon.host, either_daemon.start
+only_relevo = pytest.mark.parametrize("start", ["relevo"], indirect=True)
 
 TESTED: set[str] = set()
 
@@ -84,14 +85,14 @@ def has_dropped_netlink_events() -> bool:
 
 
 @covers(" ".join(netlink_buffers("vrrp")))
-def test_link_failure_is_detected_after_a_burst_of_netlink_events(start: Start, request: pytest.FixtureRequest) -> None:
-    pid = start(configuration(large_buffers("vrrp")))
+def test_link_failure_is_detected_after_a_burst_of_netlink_events(start: Start) -> None:
+    node = start(configuration(large_buffers("vrrp")))
     wait_until(has_vip, 30, "the node is master")
-    with paused(pid()):
+    with paused(vrrp_pid(node)):
         flood_netlink()
         shell("ip link set eth1 down")
         wait_until(lambda: "NO-CARRIER" in shell("ip link show eth0"), 30, "the carrier is lost")
-        assert has_dropped_netlink_events() is (request.node.callspec.params["start"] == "relevo")
+        assert has_dropped_netlink_events() is not node.runs_keepalived
     wait_until(lambda: not has_vip(), 30, "the node has released the VIP")
 
 
@@ -137,8 +138,8 @@ def test_tracked_process_is_found_after_its_event_was_dropped(tmp_path: Path, mo
 
 
 @covers("vrrp_rx_bufs_policy vrrp_rx_bufs_multiplier kernel_rx_buf_size")
-@pytest.mark.usefixtures("host")
-def test_no_advert_of_a_thousand_is_dropped_while_the_vrrp_process_is_busy(tmp_path: Path) -> None:
+@only_relevo
+def test_no_advert_of_a_thousand_is_dropped_while_the_vrrp_process_is_busy(start: Start) -> None:
     def queues() -> list[tuple[int, int]]:
         """Return the queued bytes and the dropped packets of each raw socket."""
         rows = [line.split() for line in Path("/proc/thread-self/net/raw").read_text().splitlines()[1:]]
@@ -146,36 +147,35 @@ def test_no_advert_of_a_thousand_is_dropped_while_the_vrrp_process_is_busy(tmp_p
 
     advert = bytes((0x31, 41, 50, 1, 0, 5, 0, 0)) + socket.inet_aton(VIP)
     packet = bytes.fromhex("45c0 0020 0000 0000 ff70 d095 0a04 0002 e000 0012") + advert
-    text = configuration("vrrp_rx_bufs_policy ADVERT\nvrrp_rx_bufs_multiplier 1000", "kernel_rx_buf_size 2000000")
-    with RunningDaemon(tmp_path, text) as daemon, socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
-        wait_until(has_vip, 30, "the node is master")
-        with paused(vrrp_pid(daemon)):
-            for _ in range(1000):
-                sender.sendto(packet, ("eth1", 0x0800, 0, 0, bytes.fromhex("01005e000012")))
-            queued, dropped = max(queues())
+    node = start(configuration("vrrp_rx_bufs_policy ADVERT\nvrrp_rx_bufs_multiplier 1000", "kernel_rx_buf_size 2000000"))
+    wait_until(has_vip, 30, "the node is master")
+    with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender, paused(vrrp_pid(node)):
+        for _ in range(1000):
+            sender.sendto(packet, ("eth1", 0x0800, 0, 0, bytes.fromhex("01005e000012")))
+        queued, dropped = max(queues())
     assert (queued > 1000 * len(packet), dropped) == (True, 0)
 
 
 # -- scheduling ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.usefixtures("host")
-def test_vrrp_process_has_real_time_priority_before_any_timer_is_late(tmp_path: Path) -> None:
+@only_relevo
+def test_vrrp_process_has_real_time_priority_before_any_timer_is_late(start: Start) -> None:
     if subprocess.run([program("chrt"), "--rr", "1", "true"], check=False, capture_output=True).returncode:
         pytest.skip("this host does not allow real-time scheduling")
-    with RunningDaemon(tmp_path, configuration("max_auto_priority 1\nmin_auto_priority_delay 1000")) as daemon:
-        wait_until(has_vip, 30, "the node is master")
-        assert os.sched_getscheduler(vrrp_pid(daemon)) & ~os.SCHED_RESET_ON_FORK == os.SCHED_RR
+    node = start(configuration("max_auto_priority 1\nmin_auto_priority_delay 1000"))
+    wait_until(has_vip, 30, "the node is master")
+    assert os.sched_getscheduler(vrrp_pid(node)) & ~os.SCHED_RESET_ON_FORK == os.SCHED_RR
 
 
 @covers("bfd_rlimit_rttime bfd_rlimit_rtime")
-@pytest.mark.usefixtures("host")
-def test_process_that_runs_bfd_has_no_cpu_time_limit_to_raise(tmp_path: Path) -> None:
+@only_relevo
+def test_process_that_runs_bfd_has_no_cpu_time_limit_to_raise(start: Start) -> None:
     session = "bfd_instance B {\nneighbor_ip 10.4.0.2\n}\n"
-    with RunningDaemon(tmp_path, configuration("bfd_rlimit_rttime 100000\nbfd_rlimit_rtime 100000") + session) as daemon:
-        wait_until(has_vip, 30, "the node is master")
-        limits = Path(f"/proc/{vrrp_pid(daemon)}/limits").read_text().splitlines()
-        assert limits[resource.RLIMIT_RTTIME + 1].split() == ["Max", "realtime", "timeout", "unlimited", "unlimited", "us"]
+    node = start(configuration("bfd_rlimit_rttime 100000\nbfd_rlimit_rtime 100000") + session)
+    wait_until(has_vip, 30, "the node is master")
+    limits = Path(f"/proc/{vrrp_pid(node)}/limits").read_text().splitlines()
+    assert limits[resource.RLIMIT_RTTIME + 1].split() == ["Max", "realtime", "timeout", "unlimited", "unlimited", "us"]
 
 
 # -- interfaces and the firewall -------------------------------------------------------------------------------------

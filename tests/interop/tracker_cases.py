@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
+import socket
 import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 from relevo.host.processes.track_processes import ProcessWatcher
 from relevo.model import TrackProcess
+from tests.support.network import Host
 
 Case = tuple[str, int, bool, str]
 KINDS = ("interface", "script", "slow", "file")
@@ -31,6 +34,7 @@ BASE = 100
 SILENCE_S = 2.6
 """An instance without an advert for this long has stopped advertising. The advert interval is one second."""
 SETTLE_S = 40.0
+ETH_P_IP, VRRP = 0x0800, 112
 
 
 def configuration(directory: Path, weights: dict[int, int], cases: Sequence[Case] = CASES, interface: str = "eth0") -> str:
@@ -58,15 +62,30 @@ def configuration(directory: Path, weights: dict[int, int], cases: Sequence[Case
     return "".join(out)
 
 
-class AdvertSource(Protocol):
-    """A program whose adverts are captured."""
+class AdvertCapture:
+    """Receives the adverts that arrive on an interface."""
+
+    def __init__(self, host: Host, interface: str) -> None:
+        self._socket = host.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        self._socket.bind((interface, ETH_P_IP))
+        self._last_adverts: dict[int, tuple[float, int]] = {}
 
     def priorities(self) -> dict[int, int]:
         """Return the priority that each virtual router currently advertises, omitting those that send no adverts."""
-        ...
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                data = self._socket.recv(2048)
+                if data[9] == VRRP:
+                    payload = data[(data[0] & 0x0F) * 4 :]
+                    self._last_adverts[payload[1]] = (time.monotonic(), payload[2])
+        since = time.monotonic() - SILENCE_S
+        return {number: priority for number, (at, priority) in self._last_adverts.items() if priority and at > since}
+
+    def close(self) -> None:
+        self._socket.close()
 
 
-def settle(sides: Sequence[AdvertSource], compared: set[int]) -> tuple[dict[int, int], dict[int, int]]:
+def settle(sides: Sequence[AdvertCapture], compared: set[int]) -> tuple[dict[int, int], dict[int, int]]:
     """Wait until both programs advertise the same stable, non-empty priorities, or until the timeout; return both."""
     deadline, since = time.monotonic() + SETTLE_S, time.monotonic()
     previous = None
