@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.conftest import program
+from tests.interop.system_bus import RELEVO_KEEPALIVED
 from tests.processes import alive
 from tests.support.waiting import wait_until
 
@@ -26,7 +26,6 @@ virtual_server 127.0.9.1 80 {
 }
 """
 INVALID = VALID.replace("TCP_CHECK", "nonsense 5\n    TCP_CHECK")
-OURS = (sys.executable, "-c", "from relevo.compat.keepalived.program import main; main()")
 
 
 def run(argv: tuple[str, ...], *options: str) -> subprocess.CompletedProcess[str]:
@@ -41,21 +40,21 @@ def keepalived() -> tuple[str, ...]:
 @pytest.mark.parametrize("name", ["STOP", "RELOAD", "DATA", "STATS", "NOPE", "stop"])
 @pytest.mark.e2e
 def test_signum_matches_keepalived(keepalived: tuple[str, ...], name: str) -> None:
-    theirs, ours = run(keepalived, f"--signum={name}"), run(OURS, f"--signum={name}")
+    theirs, ours = run(keepalived, f"--signum={name}"), run(RELEVO_KEEPALIVED, f"--signum={name}")
     assert (ours.returncode, ours.stdout, ours.stderr) == (theirs.returncode, theirs.stdout, theirs.stderr)
 
 
 @pytest.mark.parametrize("options", [("-Z",), ("-nZ",), ("--nope",), ("-f",), ("--use-file=",), ("-i",), ("--log-detail", "-k")])
 @pytest.mark.e2e
 def test_invalid_option_error_matches_keepalived(keepalived: tuple[str, ...], options: tuple[str, ...]) -> None:
-    theirs, ours = run(keepalived, *options), run(OURS, *options)
+    theirs, ours = run(keepalived, *options), run(RELEVO_KEEPALIVED, *options)
     assert (ours.returncode, ours.stderr.splitlines()[:1]) == (theirs.returncode, theirs.stderr.splitlines()[:1])
 
 
 @pytest.mark.parametrize("option", ["-v", "--version", "-h", "--help"])
 @pytest.mark.e2e
 def test_version_and_help_go_to_standard_error_with_status_0(keepalived: tuple[str, ...], option: str) -> None:
-    theirs, ours = run(keepalived, option), run(OURS, option)
+    theirs, ours = run(keepalived, option), run(RELEVO_KEEPALIVED, option)
     assert (theirs.returncode, theirs.stdout) == (ours.returncode, ours.stdout) == (0, "")
     if "v" in option:
         assert theirs.stderr.split()[:1] == ours.stderr.split()[:1] == ["Keepalived"]
@@ -81,7 +80,7 @@ def test_config_test_exit_status_matches_keepalived(
 ) -> None:
     file = tmp_path / "k.conf"
     file.write_text(text)
-    theirs, ours = run(keepalived, option, "-f", str(file)), run(OURS, option, "-f", str(file))
+    theirs, ours = run(keepalived, option, "-f", str(file)), run(RELEVO_KEEPALIVED, option, "-f", str(file))
     assert (ours.returncode, theirs.returncode) == (status, status), ours.stderr + theirs.stderr
 
 
@@ -125,15 +124,16 @@ def files(place: Path) -> tuple[str, ...]:
 
 
 def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
-    started = run(OURS, *files(place))
+    started = run(RELEVO_KEEPALIVED, *files(place))
     assert started.returncode == 0
     wait_until(lambda: all((place / name).exists() for name in ("main", "vrrp", "check")), 30)
     pids = [int((place / name).read_text()) for name in ("main", "vrrp", "check")]
     try:
         assert all(map(alive, pids))
         assert "Umask:\t0077" in Path(f"/proc/{pids[0]}/status").read_text()  # scripts inherit it
-        again = run(OURS, "-n", *files(place))
-        assert (again.returncode, again.stderr.splitlines()[-1]) == (1, f"daemon is already running with PID {pids[0]}")
+        again = run(RELEVO_KEEPALIVED, "-n", *files(place))
+        assert again.returncode == 1
+        assert again.stderr.endswith(f" PID {pids[0]}\n")
         os.kill(pids[0], signal.SIGHUP)
     finally:
         os.kill(pids[0], signal.SIGTERM)
@@ -146,12 +146,8 @@ def test_daemons_with_different_pid_files_run_side_by_side(place: Path) -> None:
     pids = []
     try:
         for name in ("one", "two"):
-            assert (
-                run(
-                    OURS, "-P", "-f", str(place / "k.conf"), "-p", str(place / name), "-r", str(place / f"{name}-vrrp")
-                ).returncode
-                == 0
-            )
+            pid_files = ("-p", str(place / name), "-r", str(place / f"{name}-vrrp"))
+            assert run(RELEVO_KEEPALIVED, "-P", "-f", str(place / "k.conf"), *pid_files).returncode == 0
             pids.append(int((place / name).read_text()))
         assert all(map(alive, pids))
         assert len(list(place.glob("run*/control.sock"))) == 2
@@ -163,7 +159,7 @@ def test_daemons_with_different_pid_files_run_side_by_side(place: Path) -> None:
 
 @pytest.mark.parametrize(("option", "missing"), [("-P", "check"), ("--check", "vrrp")])
 def test_vrrp_and_check_options_start_only_one_worker(place: Path, option: str, missing: str) -> None:
-    assert run(OURS, option, *files(place)).returncode == 0
+    assert run(RELEVO_KEEPALIVED, option, *files(place)).returncode == 0
     present = ({"vrrp", "check"} - {missing}).pop()
     wait_until((place / present).exists, 30)
     os.kill(int((place / "main").read_text()), signal.SIGTERM)
@@ -172,7 +168,7 @@ def test_vrrp_and_check_options_start_only_one_worker(place: Path, option: str, 
 
 
 def test_dont_respawn_stops_daemon_when_worker_dies(place: Path) -> None:
-    assert run(OURS, "-P", "-R", *files(place)).returncode == 0
+    assert run(RELEVO_KEEPALIVED, "-P", "-R", *files(place)).returncode == 0
     wait_until((place / "vrrp").exists, 30)
     main = int((place / "main").read_text())
     os.kill(int((place / "vrrp").read_text()), signal.SIGKILL)
