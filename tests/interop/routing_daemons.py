@@ -1,22 +1,24 @@
-"""Runs BIRD, FRR and ExaBGP on lab hosts, each with the router as its BGP neighbour."""
+"""Runs BIRD, FRR and ExaBGP on the hosts of a site or of the lab."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
-import signal
+import subprocess
 import sys
 import tempfile
-from ipaddress import IPv4Network
+from collections.abc import Callable
 from pathlib import Path
 
-from relevo.config import compile_text
-from relevo.lab.backends import NamespaceBackend
-from relevo.lab.cluster import DIRECTOR_AS, EXPORT_FILTER, HIGH_PRIORITY, ROUTER_AS, Cluster
-from relevo.lab.topology import Host, Topology
+from relevo.lab.cluster import DIRECTOR_AS, EXPORT_FILTER, HIGH_PRIORITY, ROUTER_AS
 from tests import conftest
+from tests.support.network import END_WITH_PARENT, kill_group
+from tests.support.site import Site
 from tests.support.waiting import wait_until
 
+NODE, ROUTER = "192.0.2.1", "192.0.2.2"
+"""The addresses in a ``RouterSite``."""
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/usr/lib/frr"
 CONTROLS = {"bird": "bird.ctl", "frr": "", "exabgp": "exabgp.sock"}
 """The value of ``control`` for each daemon, relative to its directory."""
@@ -62,6 +64,7 @@ neighbor {router} {{
     api {{ processes [ relevo, hand ]; }}
 }}
 """
+Inside = Callable[[], contextlib.AbstractContextManager[None]]
 
 
 def program(name: str) -> str:
@@ -69,36 +72,93 @@ def program(name: str) -> str:
     return conftest.program(name, PATH)
 
 
-def run_frr(cluster: Cluster, host: Host, directory: Path, bgpd: str) -> None:
-    """Start the FRR daemons on a host. ``bgpd`` is the combined configuration of bfdd and bgpd."""
-    bfdd, _, _ = bgpd.partition("router bgp")
-    texts = {"zebra": "", "staticd": "", "bfdd": bfdd, "bgpd": bgpd.removeprefix(bfdd)}
-    has_mgmtd = shutil.which("mgmtd", path=PATH) is not None  # where it exists, mgmtd manages the static routes
-    texts = {"mgmtd": "", **texts} if has_mgmtd else texts
-    for name, text in texts.items():
-        conf, pid = directory / f"{name}.conf", directory / f"{name}.pid"
-        conf.write_text(text)
-        shared = ["--vty_socket", str(directory), "-z", str(directory / "zserv"), "-P", "0", "--log", "stdout"]
-        shared += ["--bfdctl", str(directory / "bfdd.sock")] if name == "bfdd" and not has_mgmtd else []
-        argv = [*HIGH_PRIORITY, program(name), *(["-f", str(conf)] if text else []), "-i", str(pid), *shared]
-        cluster.run_in(host, f"{host.name}-{name}", argv, directory / f"{name}.log")
-        wait_until(pid.exists, 10, f"{name} is running")
+def birdc(control: Path, command: str) -> str:
+    argv = [program("birdc"), "-s", control, *command.split()]
+    return subprocess.run(argv, check=True, capture_output=True, text=True, timeout=5).stdout
 
 
 class RoutingDaemon:
-    """The routing daemon of one director. ``directory`` must be world-writable, because each daemon runs as its own user."""
+    """The routing daemon of a host, whose network namespace ``inside`` enters."""
 
-    def __init__(self, cluster: Cluster, host: Host, kind: str, directory: Path, router: str) -> None:
+    def __init__(self, inside: Inside) -> None:
+        self.directory = Path(tempfile.mkdtemp(prefix="relevo-routing-"))
+        self.directory.chmod(0o777)  # each daemon runs as its own user
+        self._inside = inside
+        self._processes: list[subprocess.Popen[bytes]] = []
+
+    @property
+    def is_started(self) -> bool:
+        return bool(self._processes)
+
+    def start_bird(self, text: str) -> None:
+        options = ("-f", "-u", "bird", "-g", "bird", "-s", self.directory / "bird.ctl")
+        self._run("bird", program("bird"), *options, "-c", self._write("bird", text))
+
+    def start_frr(self, **texts: str) -> None:
+        """Start zebra and these daemons of FRR, each with its configuration."""
+        has_mgmtd = shutil.which("mgmtd", path=PATH) is not None  # where it exists, mgmtd manages the static routes
+        base = ("mgmtd", "zebra") if has_mgmtd else ("zebra",)
+        for name, text in (dict.fromkeys(base, "") | texts).items():
+            pid = self.directory / f"{name}.pid"
+            options = ["-i", pid, "--vty_socket", self.directory, "-z", self.directory / "zserv", "-P", "0", "--log", "stdout"]
+            options += ["--bfdctl", self.directory / "bfdd.sock"] if name == "bfdd" and not has_mgmtd else []
+            options += ["-f", self._write(name, text)] if text else []
+            self._run(name, program(name), *options)
+            wait_until(pid.exists, 10, f"{name} is running")
+
+    def start_frr_for_bgp(self, text: str) -> None:
+        """``text`` is the combined configuration of bfdd and bgpd."""
+        bfdd, _, _ = text.partition("router bgp")
+        self.start_frr(staticd="", bfdd=bfdd, bgpd=text.removeprefix(bfdd))
+
+    def start_exabgp(self, text: str) -> None:
+        (self.directory / "hand").touch()
+        settings = ("exabgp.daemon.user=root", "exabgp.log.destination=stderr", "exabgp.api.cli=false")
+        self._run("exabgp", "env", *settings, program("exabgp"), self._write("exabgp", text))
+
+    def birdc(self, command: str) -> str:
+        return birdc(self.directory / "bird.ctl", command)
+
+    def vtysh(self, *commands: str) -> str:
+        """Run vtysh commands on all FRR daemons."""
+        argv = [program("vtysh"), "--vty_socket", self.directory, *(word for each in commands for word in ("-c", each))]
+        return subprocess.run(argv, check=True, capture_output=True, text=True, timeout=10).stdout
+
+    def kill(self) -> None:
+        """Kill all processes of the daemon, and remove the files that a clean exit would have removed."""
+        while self._processes:
+            kill_group(self._processes.pop())
+        for pattern in ("*.pid", "*.vty", "zserv", "bfdd.sock"):
+            for stale in self.directory.glob(pattern):
+                stale.unlink()
+
+    def close(self) -> None:
+        self.kill()
+        shutil.rmtree(self.directory)
+
+    def _write(self, name: str, text: str) -> Path:
+        file = self.directory / f"{name}.conf"
+        file.write_text(text)
+        return file
+
+    def _run(self, name: str, *argv: str | Path) -> None:
+        with self._inside(), (self.directory / f"{name}.log").open("a") as log:
+            command = [*END_WITH_PARENT, *HIGH_PRIORITY, *argv]
+            self._processes.append(subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True))
+
+
+class BgpSpeaker(RoutingDaemon):
+    """The routing daemon ``kind`` on a node with the address ``own``. The router is its BGP neighbour."""
+
+    def __init__(self, inside: Inside, kind: str, own: str, router: str) -> None:
+        super().__init__(inside)
         self.kind = kind
-        self.directory = directory
-        self._cluster = cluster
-        self._host = host
         self._values = {
-            "own": host.address,
+            "own": own,
             "router": router,
             "own_as": DIRECTOR_AS,
             "router_as": ROUTER_AS,
-            "directory": directory,
+            "directory": self.directory,
             "filter": EXPORT_FILTER,
             "bfd_ms": BFD_INTERVAL_MS,
         }
@@ -111,61 +171,26 @@ class RoutingDaemon:
     def start(self) -> None:
         match self.kind:
             case "bird":
-                self._run(
-                    "bird", [program("bird"), "-f", "-u", "bird", "-g", "bird", "-s", str(self.directory / "bird.ctl")], BIRD
-                )
+                self.start_bird(BIRD.format(**self._values))
             case "frr":
-                run_frr(self._cluster, self._host, self.directory, FRR.format(**self._values))
+                self.start_frr_for_bgp(FRR.format(**self._values))
             case "exabgp":
-                (self.directory / "hand").touch()
-                settings = ["exabgp.daemon.user=root", "exabgp.log.destination=stderr", "exabgp.api.cli=false"]
-                text = EXABGP.replace("{relevo}", program("relevo"))
-                self._run("exabgp", ["/usr/bin/env", *settings, program("exabgp")], text)
-
-    def _run(self, name: str, argv: list[str], text: str) -> None:
-        conf = self.directory / f"{name}.conf"
-        conf.write_text(text.format(**self._values))
-        argv += ["-c", str(conf)] if name == "bird" else [str(conf)]
-        self._cluster.run_in(self._host, f"{self._host.name}-{name}", [*HIGH_PRIORITY, *argv], self.directory / f"{name}.log")
-
-    def kill(self) -> None:
-        """Kill all processes of the daemon, and remove the files that a clean exit would have removed."""
-        for name in ("bird", "exabgp", "bgpd", "bfdd", "staticd", "zebra", "mgmtd"):
-            self._cluster.terminate(f"{self._host.name}-{name}", signal.SIGKILL)
-        for stale in (
-            *self.directory.glob("*.pid"),
-            *self.directory.glob("*.vty"),
-            self.directory / "zserv",
-            self.directory / "bfdd.sock",
-        ):
-            stale.unlink(missing_ok=True)
+                self.start_exabgp(EXABGP.format(**self._values, relevo=program("relevo")))
 
 
-class RouterLab:
-    """A LAN with Relevo, configured by ``text``, on the host ``ours``, and another implementation on the host ``theirs``."""
+class RouterSite(Site):
+    """One node, and a router whose routing daemon is not started yet."""
 
-    def __init__(self, text: str) -> None:
-        self.directory = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
-        self.ours, self.theirs = Host("director-1", "192.168.6.251"), Host("router", "192.168.6.252")
-        topology = Topology(IPv4Network("192.168.6.0/24"), [self.ours, self.theirs], [], Host("client", "192.168.6.250"))
-        self.cluster = Cluster(topology, NamespaceBackend())
-        self.ours.file = str(self.cluster.directory / "director.in.conf")
-        Path(self.ours.file).write_text(text)
-        self.ours.configuration = compile_text(text, self.ours.file).configuration
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, nodes=1, has_client=False)
+        (self.node,) = self.nodes
+        self.router_host = self.add_lan_host("router", 2)
+        self.router = self.enter_context(contextlib.closing(RoutingDaemon(self.router_host.inside)))
 
-    def run_frr_daemon(self, name: str, text: str, *options: str) -> None:
-        """Start zebra, and the FRR daemon ``name`` with the configuration ``text``."""
-        programs = {daemon: program(daemon) for daemon in ("zebra", name)}
-        (self.directory / "zebra.conf").write_text("")
-        (self.directory / f"{name}.conf").write_text(text)
-        for path in (self.directory, *self.directory.iterdir()):
-            shutil.chown(path, "frr", "frr")
-        for daemon, more in (("zebra", ()), (name, options)):
-            argv = [programs[daemon], "-f", str(self.directory / f"{daemon}.conf"), "-i", str(self.directory / f"{daemon}.pid")]
-            argv += ["--vty_socket", str(self.directory), "-z", str(self.directory / "zserv"), "-P", "0", "--log", "stdout"]
-            self.cluster.run_in(self.theirs, daemon, [*argv, *more], self.cluster.directory / f"{daemon}.log")
-            wait_until((self.directory / f"{daemon}.pid").exists, 10, f"{daemon} is running")
+    def start_node(self, text: str) -> None:
+        self.node.file.write_text(text)
+        self.node.start()
+        self.node.wait_for(lambda snapshot: snapshot.pid)
 
-    def close(self) -> None:
-        self.cluster.close()
-        shutil.rmtree(self.directory)
+    def set_router_carrier(self, is_present: bool) -> None:
+        self.switch.ip(f"link set {self.port_of(self.router_host)} {'up' if is_present else 'down'}")
