@@ -16,13 +16,11 @@ import struct
 import sys
 import time
 
-from tests.interop.pair import Pair
+from tests.interop.pair import VrrpPair
 from tests.support.processes import process_tree
 
-from bench.failover import ping_gap
+from bench.failover import ping_gap, temporary_pair
 from bench.measure import cpu_s, print_table
-from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host
 from relevo.wire.ip import internet_checksum
 from relevo.wire.vrrp import Advert, encode
 
@@ -53,7 +51,7 @@ def frames(kind: str) -> list[bytes]:
 class Flood:
     """A process on the client host that sends adverts as fast as one CPU core can."""
 
-    def __init__(self, pair: Pair, kind: str) -> None:
+    def __init__(self, pair: VrrpPair, kind: str) -> None:
         self.kind = kind
         self._pid = 0
         self._reader, writer = os.pipe()
@@ -61,7 +59,7 @@ class Flood:
             os.close(writer)
             return
         packets = frames(kind)
-        with pair.cluster.backend.inside(pair.client):
+        with pair.client.inside():
             sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
             sock.bind(("eth0", 0))
         self._pid = os.fork()
@@ -92,28 +90,23 @@ class Flood:
         return struct.unpack("Q", data)[0] if data else 0
 
 
-def director_cpu_s(cluster: Cluster, host: Host) -> float:
-    """Return the total CPU time of all processes of a director, in seconds."""
-    return sum(map(cpu_s, process_tree(cluster._processes[host.name])))
+def director_cpu_s(pid: int) -> float:
+    """Return the total CPU time of all processes of a director, given its main process, in seconds."""
+    return sum(map(cpu_s, process_tree(pid)))
 
 
-def measure(program: str, kind: str, keepalived: str) -> list[str]:
-    pair = Pair((program, program), version=3, interval=0.01, keepalived=keepalived)
-    high, low = pair.nodes
-    try:
+def measure(program: str, kind: str) -> list[str]:
+    with temporary_pair(program, 0.01) as pair:
+        high, _ = pair.nodes
         for node in pair.nodes:
-            pair.start(node)
-        pair.wait_for_master(high, 15, low)
+            node.start()
+        pair.wait_for_holder(high, 15)
         time.sleep(1.0)
-        before = [
-            (director_cpu_s(pair.cluster, node.host), pair.cluster.log_file(node.host).stat().st_size) for node in pair.nodes
-        ]
+        before = [(director_cpu_s(node.process.pid), node.log_file.stat().st_size) for node in pair.nodes]
         transitions_before = pair.logs().count("Entering")
         flood = Flood(pair, kind)
         time.sleep(SECONDS)
-        after = [
-            (director_cpu_s(pair.cluster, node.host), pair.cluster.log_file(node.host).stat().st_size) for node in pair.nodes
-        ]
+        after = [(director_cpu_s(node.process.pid), node.log_file.stat().st_size) for node in pair.nodes]
         false_transitions = pair.logs().count("Entering") - transitions_before
         gap = ping_gap(pair, lambda: pair.crash(high), 2.0)
         sent = flood.stop()
@@ -129,8 +122,6 @@ def measure(program: str, kind: str, keepalived: str) -> list[str]:
             f"{cpu_percent[0]:.0f} %, {cpu_percent[1]:.0f} %",
             f"{log_rate:,.0f} B/s",
         ]
-    finally:
-        pair.close()
 
 
 def main(rounds: int = 1) -> None:
@@ -140,7 +131,7 @@ def main(rounds: int = 1) -> None:
         for kind in KINDS:
             for program in ("relevo", *(["keepalived"] if keepalived else [])):
                 print(f"  {kind}, {program}", file=sys.stderr)
-                rows.append(measure(program, kind, keepalived))
+                rows.append(measure(program, kind))
     print_table(
         "Advert floods",
         rows,

@@ -5,14 +5,14 @@ One pair of each program runs on its own LAN, at the same time as two busy-loop 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import sys
 import time
 from pathlib import Path
 
-from tests.interop.pair import Pair
-
+from bench.failover import temporary_pair
 from bench.measure import print_table
 from relevo.host import libc
 
@@ -39,12 +39,12 @@ def main(seconds: float = SECONDS) -> None:
     """Run the benchmark and print the number of transitions for each program."""
     keepalived = shutil.which("keepalived", path=os.environ["PATH"] + ":/usr/sbin") or ""
     pairs = {}
-    try:
+    with contextlib.ExitStack() as stack:
         for program in ("relevo", *(["keepalived"] if keepalived else [])):
-            pair = pairs[program] = Pair((program, program), version=3, interval=INTERVAL_S, keepalived=keepalived)
+            pair = pairs[program] = stack.enter_context(temporary_pair(program, INTERVAL_S))
             for node in pair.nodes:
-                pair.start(node)
-            pair.wait_for_master(pair.nodes[0], 15, pair.nodes[1])
+                node.start()
+            pair.wait_for_holder(pair.nodes[0], 15)
         time.sleep(1.0)
         before = {program: pair.logs().count("Entering") for program, pair in pairs.items()}
         busy = [spin() for _ in range(2 * (os.cpu_count() or 1))]
@@ -60,9 +60,6 @@ def main(seconds: float = SECONDS) -> None:
             [program, f"{seconds:g} s", str(pair.logs().count("Entering") - before[program]), "0"]
             for program, pair in pairs.items()
         ]
-    finally:
-        for pair in pairs.values():
-            pair.close()
     print_table(
         f"Adverts every 10 ms with all CPUs busy ({stolen:.1f} s of steal time)",
         rows,

@@ -6,20 +6,24 @@ two replies around the event. The event immediately follows an advert, which is 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import select
 import shutil
 import socket
 import struct
+import subprocess
 import sys
+import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from tests.interop.pair import HOST_ADDRESS6, Node, Pair
+from tests.interop.pair import CLIENT, NODE_NUMBERS, VrrpNode, VrrpPair
+from tests.support.daemon import Daemon
+from tests.support.waiting import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, save
-from relevo.lab.topology import Service
 from relevo.wire.ip import internet_checksum
 
 PING_INTERVAL_S = 0.0005
@@ -30,11 +34,21 @@ VRRP = 112
 """IP protocol number."""
 
 
-def ping_gap(pair: Pair, event, seconds: float) -> float:
+@contextlib.contextmanager
+def temporary_pair(program: str, interval: float, *, ipv6: bool = False) -> Iterator[VrrpPair]:
+    """Yield a VRRPv3 pair whose nodes both run "relevo" or "keepalived"."""
+    with (
+        tempfile.TemporaryDirectory(prefix="relevo-") as directory,
+        VrrpPair(Path(directory), (program, program), version=3, interval=interval, ipv6=ipv6) as pair,
+    ):
+        yield pair
+
+
+def ping_gap(pair: VrrpPair, event, seconds: float) -> float:
     """Run ``event`` and return the longest gap between echo replies, in seconds."""
-    target = pair.addresses[-1]
+    target = pair.vip
     kind = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if ":" in target else (socket.AF_INET, socket.IPPROTO_ICMP)
-    with pair.cluster.backend.inside(pair.client):
+    with pair.client.inside():
         sock = socket.socket(kind[0], socket.SOCK_RAW, kind[1])
     reader, writer = os.pipe()
     pid = os.fork()  # a thread would compete for the GIL while `event` runs
@@ -95,41 +109,36 @@ def measure(rounds: int, intervals: tuple[float, ...], loaded: bool = False, ipv
         for number in range(rounds):
             for program in ("relevo", "keepalived"):
                 print(f"  {interval:g} s, round {number + 1} of {rounds}, {program}", file=sys.stderr)
-                results = _round(program, interval, keepalived, loaded, ipv6)
+                results = _round(program, interval, loaded, ipv6)
                 for comparison, value in zip((crash, graceful), results, strict=True):
                     (comparison.ours if program == "relevo" else comparison.theirs).values.append(value * 1000)
         comparisons += [crash, graceful]
     return comparisons
 
 
-def _round(program: str, interval: float, keepalived: str, loaded: bool, ipv6: bool) -> tuple[float, float]:
-    pair = Pair((program, program), version=3, interval=interval, keepalived=keepalived, ipv6=ipv6)
-    if ipv6:
-        pair.add_ipv6_address(pair.client, HOST_ADDRESS6.format(250))
-    high, low = pair.nodes
-    try:
+def _round(program: str, interval: float, loaded: bool, ipv6: bool) -> tuple[float, float]:
+    with temporary_pair(program, interval, ipv6=ipv6) as pair:
+        high, low = pair.nodes
         if loaded:
             _add_load(pair, low)
         for node in pair.nodes:
-            pair.start(node)
-        pair.wait_for_master(high, 15, low)
+            node.start()
+        pair.wait_for_holder(high, 15)
         time.sleep(0.5)
         if loaded:
             _drive_load(pair)
         wait = 4.7 * interval + 1.0  # master down interval (RFC 9568 §6.1: three intervals plus skew time) and a margin
         crash = ping_gap(pair, lambda: _after_next_advert(pair, pair.crash, high), wait)
         pair.revive(high)
-        pair.wait_for_master(high, 15, low)
+        pair.wait_for_holder(high, 15)
         time.sleep(0.5)
-        graceful = ping_gap(pair, lambda: _after_next_advert(pair, pair.stop, high), wait)
+        graceful = ping_gap(pair, lambda: _after_next_advert(pair, VrrpNode.stop, high), wait)
         return crash, graceful
-    finally:
-        pair.close()
 
 
-def _after_next_advert(pair: Pair, event: Callable[[Node], None], node: Node) -> None:
+def _after_next_advert(pair: VrrpPair, event: Callable[[VrrpNode], None], node: VrrpNode) -> None:
     """Trigger the event as soon as the client's interface receives the next advert."""
-    with pair.cluster.backend.inside(pair.client):
+    with pair.client.inside():
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
     with sock:
         sock.settimeout(10)
@@ -141,6 +150,11 @@ def _after_next_advert(pair: Pair, event: Callable[[Node], None], node: Node) ->
 
 LOAD_PORT = 8080
 CHECKED_SERVERS = 100
+WEB_SERVER = f"""
+import pathlib, sys
+from relevo.lab import servers, topology
+servers.serve(topology.Service("http", {LOAD_PORT}), "client", sys.argv[1], pathlib.Path(sys.argv[2]))
+"""
 SERVICE = """
 virtual_server {address} {port} {{
     delay_loop 0.1
@@ -157,36 +171,33 @@ SERVER = """    real_server {server} {port} {{
 """
 
 
-def _add_load(pair: Pair, backup: Node) -> None:
+def _add_load(pair: VrrpPair, backup: VrrpNode) -> None:
     """Put load on the backup: proxied traffic, and 100 servers that are checked ten times per second.
 
     With Relevo, the balancer and the proxy of the same daemon carry the load. keepalived has no proxy, so a separate Relevo
     daemon on the same host carries it.
     """
-    pair.cluster.start_service(pair.client, Service("http", LOAD_PORT))
-    web = pair.client.address
-    checked = "".join(SERVER.format(server=web, port=LOAD_PORT + n, checked=LOAD_PORT) for n in range(CHECKED_SERVERS))
+    pair.client.start([sys.executable, "-c", WEB_SERVER, CLIENT, pair.directory])
+    wait_until(lambda: f":{LOAD_PORT} " in pair.client.run("ss", "-ltn"), 60, "the web server listens")
+    checked = "".join(SERVER.format(server=CLIENT, port=LOAD_PORT + n, checked=LOAD_PORT) for n in range(CHECKED_SERVERS))
     text = SERVICE.format(
-        address=backup.host.address, port=80, servers=SERVER.format(server=web, port=LOAD_PORT, checked=LOAD_PORT)
+        address=pair.address(NODE_NUMBERS[1]), port=80, servers=SERVER.format(server=CLIENT, port=LOAD_PORT, checked=LOAD_PORT)
     )
-    text += SERVICE.format(address=backup.host.address, port=81, servers=checked)
-    if backup.program == "relevo":
-        file = Path(backup.conf)
-        file.write_text(file.read_text() + text)
-        return
-    file = pair.cluster.directory / "load.conf"
-    file.write_text(text)
-    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(file)]
-    argv += ["--run-dir", str(pair.cluster.directory / "lr"), "--state-dir", str(pair.cluster.directory / "ls")]
-    pair.cluster.run_in(backup.host, "load", argv, pair.cluster.directory / "load.log")
+    text += SERVICE.format(address=pair.address(NODE_NUMBERS[1]), port=81, servers=checked)
+    if backup.runs_keepalived:
+        daemon = Daemon(backup.host, pair.directory / "load")
+        daemon.file.write_text(text)
+        daemon.start()
+    else:
+        backup.file.write_text(backup.file.read_text() + text)
 
 
-def _drive_load(pair: Pair) -> None:
+def _drive_load(pair: VrrpPair) -> None:
     """Request pages through the backup's proxy at the maximum rate, from before the event until the end of the round."""
     wrk = shutil.which("wrk")
     assert wrk is not None, "wrk is not installed"
-    argv = [wrk, "-t1", "-c32", "-d30", f"http://{pair.nodes[1].host.address}:80/"]
-    pair.cluster.run_in(pair.client, "wrk", argv, pair.cluster.directory / "wrk.log")
+    argv = [wrk, "-t1", "-c32", "-d30", f"http://{pair.address(NODE_NUMBERS[1])}:80/"]
+    pair.client.start(argv, stdout=subprocess.DEVNULL)
     time.sleep(1.0)
 
 

@@ -279,7 +279,7 @@ def measure(kind: str) -> list[str]:
         transitions_before = rig.transitions()
         for number in range(ROUNDS):
             for baseline in (True, False) if number % 2 else (False, True):
-                before = [director_cpu_s(rig.cluster, host) for host in (rig.master, rig.backup)], rig.log_size()
+                before = [director_cpu_s(rig.cluster.pid(host.name)) for host in (rig.master, rig.backup)], rig.log_size()
                 flood = Flood(rig, kind, baseline)
                 rates[baseline].append(rig.requests_per_s(seconds))
                 count = flood.stop()
@@ -289,7 +289,7 @@ def measure(kind: str) -> list[str]:
                 )
                 if not baseline:
                     sent.append(count / seconds)
-                    after = [director_cpu_s(rig.cluster, host) for host in (rig.master, rig.backup)], rig.log_size()
+                    after = [director_cpu_s(rig.cluster.pid(host.name)) for host in (rig.master, rig.backup)], rig.log_size()
                     busy.append([100 * (b - a) / seconds for a, b in zip(before[0], after[0], strict=True)])
                     logged.append((after[1] - before[1]) / seconds)
         false_transitions = rig.transitions() - transitions_before

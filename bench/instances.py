@@ -5,18 +5,16 @@ Instances on one interface can share a VRID if their multicast groups differ.
 
 from __future__ import annotations
 
-import subprocess
 import sys
 import time
-from pathlib import Path
 
-from tests.interop.pair import Node, Pair
+from tests.interop.pair import VrrpNode, VrrpPair
 from tests.support.processes import find_program
 from tests.support.waiting import wait_until
 
 from bench.advert_flood import director_cpu_s
+from bench.failover import temporary_pair
 from bench.measure import HEADER, Comparison, print_table, save
-from relevo.config import compile_text
 
 COUNT = 1000
 VRIDS_PER_GROUP = 250
@@ -53,45 +51,38 @@ def configuration(priority: int, count: int) -> str:
     )
 
 
-def vip_count(pair: Pair, node: Node) -> int:
+def vip_count(node: VrrpNode) -> int:
     """Return the number of VIPs that a node holds."""
-    with pair.cluster.backend.inside(node.host):
-        listed = subprocess.run(["ip", "-4", "-o", "address", "show", "dev", "eth0"], capture_output=True, text=True, check=True)
-    return listed.stdout.count(" 10.1")
+    return node.host.run("ip", "-4", "-o", "address", "show", "dev", "eth0").count(" 10.1")
 
 
-def wait_for_all(pair: Pair, node: Node, count: int) -> float:
+def wait_for_all(pair: VrrpPair, node: VrrpNode, count: int) -> float:
     def describe() -> str:
-        return f"{node.program} has {count} addresses; it has {vip_count(pair, node)}\n{pair.logs()[-2000:]}"
+        return f"{node.name} has {count} addresses; it has {vip_count(node)}\n{pair.logs()[-2000:]}"
 
-    return wait_until(lambda: vip_count(pair, node) >= count, TIMEOUT_S, describe, interval_s=0.02)
+    return wait_until(lambda: vip_count(node) >= count, TIMEOUT_S, describe, interval_s=0.02)
 
 
-def cpu_ms_per_s(pair: Pair, node: Node) -> float:
+def cpu_ms_per_s(node: VrrpNode) -> float:
     """Return the CPU time in ms per second."""
-    before = director_cpu_s(pair.cluster, node.host)
+    before = director_cpu_s(node.process.pid)
     time.sleep(SECONDS)
-    return 1000 * (director_cpu_s(pair.cluster, node.host) - before) / SECONDS
+    return 1000 * (director_cpu_s(node.process.pid) - before) / SECONDS
 
 
-def measure(name: str, keepalived: str, count: int) -> tuple[float, float, float]:
-    pair = Pair((name, name), version=3, interval=1, keepalived=keepalived)
-    try:
+def measure(name: str, count: int) -> tuple[float, float, float]:
+    with temporary_pair(name, 1) as pair:
         for node, priority in zip(pair.nodes, (150, 100), strict=True):
-            text = configuration(priority, count)
-            Path(node.conf).write_text(text)
-            node.host.configuration = compile_text(text, node.conf).configuration
+            node.file.write_text(configuration(priority, count))
         high, low = pair.nodes
-        pair.start(high)
+        high.start()
         wait_for_all(pair, high, count)
-        pair.start(low)
+        low.start()
         time.sleep(8.0)  # wait for the second burst of gratuitous ARP
-        master, backup = cpu_ms_per_s(pair, high), cpu_ms_per_s(pair, low)
-        assert vip_count(pair, low) == 0, f"{name}: the backup holds VIPs"
+        master, backup = cpu_ms_per_s(high), cpu_ms_per_s(low)
+        assert vip_count(low) == 0, f"{name}: the backup holds VIPs"
         pair.crash(high)
         return master, backup, wait_for_all(pair, low, count)
-    finally:
-        pair.close()
 
 
 def main(rounds: int = 3, count: int = COUNT) -> None:
@@ -103,7 +94,7 @@ def main(rounds: int = 3, count: int = COUNT) -> None:
     comparisons = [Comparison(f"{count} instances: {metric}", unit, "keepalived", target) for metric, unit, target in cases]
     for _ in range(rounds):
         for name in ("relevo", "keepalived"):
-            for comparison, value in zip(comparisons, measure(name, keepalived, count), strict=True):
+            for comparison, value in zip(comparisons, measure(name, count), strict=True):
                 (comparison.ours if name == "relevo" else comparison.theirs).values.append(value)
     print_table("Many instances on one interface", [comparison.row() for comparison in comparisons], HEADER)
     save("instances", comparisons)

@@ -18,11 +18,11 @@ import time
 import urllib.request
 from pathlib import Path
 
-from tests.interop.pair import Pair
+from tests.interop.pair import VrrpPair
 from tests.netns.browser import chromium
 
 from bench.checks import BASE, configuration, serve
-from bench.failover import _after_next_advert, ping_gap
+from bench.failover import _after_next_advert, ping_gap, temporary_pair
 from bench.measure import HEADER, Comparison, cpu_s, print_table, pss
 from relevo.api import schema
 from relevo.api.client import send_request
@@ -117,9 +117,9 @@ def _wait_for_workers(run_dir: Path) -> dict[str, int]:
 # -- effect on VRRP ---------------------------------------------------------------------------------------------------
 
 
-def _start_web_load(pair: Pair) -> int:
+def _start_web_load(pair: VrrpPair) -> int:
     """Fork a process that puts load on the backup's web server until it is killed."""
-    with pair.cluster.backend.inside(pair.nodes[1].host):
+    with pair.nodes[1].host.inside():
         pid = os.fork()
         if pid == 0:
             try:
@@ -143,14 +143,12 @@ def _open_and_scrape() -> None:
 
 
 def _round(loaded: bool) -> float:
-    pair = Pair(("relevo", "relevo"), version=3, interval=0.01)
-    try:
+    with temporary_pair("relevo", 0.01) as pair:
         for node in pair.nodes:
-            file = Path(node.conf)
-            file.write_text(file.read_text() + WEB)
-            pair.start(node)
-        high, low = pair.nodes
-        pair.wait_for_master(high, 15, low)
+            node.file.write_text(node.file.read_text() + WEB)
+            node.start()
+        high, _ = pair.nodes
+        pair.wait_for_holder(high, 15)
         load_pid = _start_web_load(pair) if loaded else 0
         time.sleep(4.0)
         gap = ping_gap(pair, lambda: _after_next_advert(pair, pair.crash, high), 1.5)
@@ -158,8 +156,6 @@ def _round(loaded: bool) -> float:
             os.kill(load_pid, signal.SIGKILL)
             os.waitpid(load_pid, 0)
         return gap * 1000
-    finally:
-        pair.close()
 
 
 def main(rounds: int = 7) -> None:

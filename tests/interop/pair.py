@@ -1,23 +1,29 @@
-"""Two directors on a LAN, each running Relevo or keepalived, and a client."""
+"""Two nodes with one VRRP instance, each running Relevo or keepalived, and a client."""
 
 from __future__ import annotations
 
 import contextlib
-from dataclasses import dataclass
-from ipaddress import IPv4Network
+import fcntl
+import os
+import signal
+import struct
 from pathlib import Path
+from typing import Any
 
-from relevo.config import compile_text
 from relevo.errors import ControlError
 from relevo.host.network.addresses import AddressTable
-from relevo.lab.backends import NamespaceBackend
-from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host, Topology
-from tests.support.waiting import wait_until
+from relevo.lab.namespaces import netlink
+from tests.interop.either_daemon import program_of
+from tests.support.network import FORWARDING, IFF_UP, SIOCSIFFLAGS
+from tests.support.site import Node, Site
 
-VIP = "192.168.6.240"
+SUBNET = "192.168.6.0/24"
+VIP, CLIENT = "192.168.6.240", "192.168.6.250"
 VIPS6 = ("fe80::240", "2001:db8:6::240")
 HOST_ADDRESS6 = "2001:db8:6::{}"
+CLIENT_NUMBER, NODE_NUMBERS = 250, (251, 252)
+DUPLICATE_ADDRESS_DETECTION = {"ipv6/conf/default/accept_dad": 1, "ipv6/conf/eth0/accept_dad": 1}
+"""The kernel's default, with which both programs must cope when they create an interface or regain its carrier."""
 
 CONF = """
 vrrp_instance VI_1 {{
@@ -34,7 +40,6 @@ vrrp_instance VI_1 {{
 }}
 """
 AH = "authentication {\n        auth_type AH\n        auth_pass example\n    }"
-NODAD, TENTATIVE, LINK = 0x02, 0x40, 253
 HMAC = """auth_hmac {
         key 1 hex:000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f
         key 2 hex:202122232425262728292a2b2c2d2e2f303132333435363738393a3b3c3d3e3f
@@ -43,118 +48,98 @@ HMAC = """auth_hmac {
 PASS = "authentication {\n        auth_type PASS\n        auth_pass example\n    }"
 
 
-@dataclass
-class Node:
-    """One director: its host and the program that it runs."""
+class VrrpNode(Node):
+    vips: tuple[str, ...]
+    """An IPv6 instance also has a link-local VIP."""
 
-    host: Host
-    program: str
-    conf: str
+    def use(self, name: str) -> None:
+        """Select "relevo" or "keepalived" for the next start."""
+        self.program = program_of(name, "--vrrp", "--log-detail")
+
+    def start(self, *arguments: str, **options: Any) -> None:
+        """Start the daemon, and wait until Relevo responds."""
+        super().start(*arguments, **options)
+        if not self.runs_keepalived:
+            self.wait_for(lambda snapshot: snapshot.pid)
+
+    def edit(self, old: str, new: str) -> None:
+        self.file.write_text(self.file.read_text().replace(old, new, 1))
+
+    def has_vip(self, vip: str = "") -> bool:
+        vips = {vip} if vip else set(self.vips)
+        with self.host.inside(), contextlib.closing(AddressTable()) as table:
+            return vips <= {each.set.address for each in table.addresses({})}
+
+    def remove_vips(self) -> None:
+        with self.host.inside(), contextlib.closing(AddressTable()) as table:
+            for each in table.addresses({}):
+                if each.set.address in self.vips:
+                    table.remove(each.set)
+
+    def refused(self) -> dict[str, int]:
+        """Return the number of adverts that Relevo has rejected, by reason."""
+        with contextlib.suppress(ControlError):
+            return dict(self.snapshot().vrrp.instances[0].refused)
+        return {}
 
 
-class Pair:
-    """A lab with two directors. ``nodes[0]`` has the higher priority."""
+class VrrpPair(Site):
+    """``nodes[0]`` has the higher priority. ``more`` has further lines of the instance."""
+
+    node_type = VrrpNode
+    nodes: list[VrrpNode]
 
     def __init__(
         self,
-        programs: tuple[str, str],
+        directory: Path,
+        programs: tuple[str, str] = ("relevo", "relevo"),
         *,
         version: int,
         interval: float,
         more: str = "",
         unicast: bool = False,
         ipv6: bool = False,
-        keepalived: str = "",
     ) -> None:
-        hosts = [Host("director-1", "192.168.6.251"), Host("director-2", "192.168.6.252")]
-        self.client = Host("client", "192.168.6.250")
-        topology = Topology(IPv4Network("192.168.6.0/24"), hosts, [], self.client)
-        self.cluster = Cluster(topology, NamespaceBackend())
-        self.keepalived = keepalived
-        self.addresses = VIPS6 if ipv6 else (VIP,)
-        own = {host.name: HOST_ADDRESS6.format(host.address.rpartition(".")[2]) if ipv6 else host.address for host in hosts}
-        self.starts = 0
-        self.nodes = []
-        for host, name, priority in zip(hosts, programs, (150, 100), strict=True):
+        super().__init__(directory, nodes=0, subnet=SUBNET, has_client=False)
+        vips = VIPS6 if ipv6 else (VIP,)
+        self.vip = vips[-1]
+        self.client = self.add_lan_host("client", CLIENT_NUMBER)
+        for index, number in enumerate(NODE_NUMBERS, 1):
+            address = HOST_ADDRESS6.format(number) if ipv6 else self.address(number)
+            self.add_daemon(self.add_lan_host(f"lb{index}", number, FORWARDING), address)
+        for node, name, priority in zip(self.nodes, programs, (150, 100), strict=True):
+            node.use(name)
+            node.vips = vips
             lines = more
             if unicast:
-                peer = next(own[h.name] for h in hosts if h is not host)
-                lines += f"\n    unicast_src_ip {own[host.name]}\n    unicast_peer {{\n        {peer}\n    }}"
-            addresses = "\n        ".join(self.addresses)
-            text = CONF.format(priority=priority, version=version, interval=interval, more=lines, addresses=addresses)
-            host.file = str(self.cluster.directory / f"{host.name}.in.conf")
-            Path(host.file).write_text(text)
-            host.configuration = compile_text(text, host.file).configuration
-            self.nodes.append(Node(host, name, host.file))
-            if ipv6:
-                self.add_ipv6_address(host, own[host.name])
-
-    def add_ipv6_address(self, host: Host, address: str) -> None:
-        """Add an IPv6 address to a host, and wait until its link-local address has passed duplicate address detection."""
-        import pyroute2
-
-        with self.cluster.backend.inside(host), pyroute2.IPRoute() as ip:
-            index = ip.link_lookup(ifname="eth0")[0]
-            ip.addr("add", index=index, address=address, prefixlen=64, flags=NODAD)
-            wait_until(
-                lambda: any(m["scope"] == LINK and not m["flags"] & TENTATIVE for m in ip.get_addr(family=10, index=index)),
-                20,
-                lambda: f"{host.name} has a link-local address: {ip.get_addr(family=10, index=index)}",
+                lines += f"\nunicast_src_ip {node.address}\nunicast_peer {{\n{self.peer_of(node).address}\n}}"
+            addresses = "\n".join(vips)
+            node.file.write_text(
+                CONF.format(priority=priority, version=version, interval=interval, more=lines, addresses=addresses)
             )
+        if ipv6:
+            self.client.ip(f"address add {HOST_ADDRESS6.format(CLIENT_NUMBER)}/64 dev eth0 nodad")
+            for node in self.nodes:
+                node.host.ip(f"address add {node.address}/64 dev eth0 nodad")
+                node.host.set_sysctls(DUPLICATE_ADDRESS_DETECTION)
 
-    def start(self, node: Node) -> None:
-        if node.program == "relevo":
-            self.cluster.start_director(node.host)
-            return
-        self.starts += 1  # a killed keepalived leaves its PID files behind and does not start while they exist
-        name = f"{self.cluster.directory}/{node.host.name}-{self.starts}"
-        argv = [self.keepalived, "-n", "-l", "-D", "-P", "-f", node.conf]
-        argv += ["-p", f"{name}.pid", "-r", f"{name}.vrrp.pid"]
-        self.cluster.run_in(node.host, node.host.name, argv, self.cluster.log_file(node.host))
+    def set_carrier(self, node: VrrpNode, is_present: bool) -> None:
+        """This starts no program, so that a benchmark can time it."""
+        with self.switch.socket() as sock:
+            fcntl.ioctl(sock, SIOCSIFFLAGS, struct.pack("16sH22x", self.port_of(node.host).encode(), IFF_UP if is_present else 0))
 
-    def crash(self, node: Node) -> None:
-        self.cluster.crash_director(node.host)
+    def crash(self, node: VrrpNode) -> None:
+        """The host keeps its own addresses for ``revive``."""
+        os.killpg(node.process.pid, signal.SIGSTOP)  # otherwise the daemon would react to the loss of its carrier
+        self.set_carrier(node, False)
+        node.kill()
+        node.remove_vips()
 
-    def revive(self, node: Node) -> None:
-        self.clear(node)
-        self.cluster.backend.set_link(node.host, True)
-        self.start(node)
-
-    def clear(self, node: Node) -> None:
-        """Remove the VIPs and their macvlan interfaces, as a reboot does."""
-        import pyroute2
-
-        with self.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
+    def revive(self, node: VrrpNode) -> None:
+        """Start a node again without its macvlan interfaces, as after a reboot."""
+        with node.host.inside(), netlink() as ip:
             for macvlan in ip.link_lookup(kind="macvlan"):
                 ip.link("del", index=macvlan)
-            for address in self.addresses:
-                with contextlib.suppress(pyroute2.NetlinkError):
-                    length = 128 if ":" in address else 32
-                    ip.addr("del", index=ip.link_lookup(ifname="eth0")[0], address=address, prefixlen=length)
-
-    def stop(self, node: Node) -> None:
-        self.cluster.stop_director(node.host)
-
-    def has_address(self, node: Node) -> bool:
-        with self.cluster.backend.inside(node.host), contextlib.closing(AddressTable()) as table:
-            return {each.set.address for each in table.addresses({})}.issuperset(self.addresses)
-
-    def wait_for_master(self, node: Node, limit_s: float = 12.0, *others: Node) -> float:
-        """Wait until ``node`` is the only one that holds the VIPs; return the elapsed seconds."""
-        return wait_until(
-            lambda: self.has_address(node) and not any(map(self.has_address, others)),
-            limit_s,
-            lambda: f"{node.host.name} ({node.program}) is the only master\n{self.logs()}",
-            interval_s=0.01,
-        )
-
-    def logs(self) -> str:
-        return "\n".join(f"--- {n.host.name} {n.program}\n{self.cluster.log_text(n.host)}" for n in self.nodes)
-
-    def refused(self, node: Node) -> dict[str, int]:
-        with contextlib.suppress(ControlError):
-            return dict(self.cluster.snapshot(node.host).vrrp.instances[0].refused)
-        return {}
-
-    def close(self) -> None:
-        self.cluster.close()
+        self.set_carrier(node, True)
+        node.host.wait_for_carrier("eth0")
+        node.start()

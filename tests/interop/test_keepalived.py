@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.conftest import program
-from tests.interop.pair import AH, HMAC, PASS, VIP, Pair
+from tests.interop.pair import AH, HMAC, PASS, VIP, VrrpPair
 from tests.scale import cell
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -59,35 +61,34 @@ PROGRAMS = [("relevo", "keepalived"), ("keepalived", "relevo")]
         for row, kind in enumerate(KINDS)
     ]
 )
-def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
+def pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[VrrpPair]:
     name, programs = request.param
     kind, keepalived = KINDS[name], program("keepalived")
     if kind.get("more") == HMAC and version_of(keepalived) < (2, 4):
         pytest.skip("keepalived has auth_hmac since 2.4")
-    pair = Pair(programs, keepalived=keepalived, **kind)
-    yield pair
-    pair.close()
+    with VrrpPair(tmp_path, programs, **kind) as pair:
+        yield pair
 
 
-def test_takeover_and_preemption_work_between_relevo_and_keepalived(pair: Pair) -> None:
+def test_takeover_and_preemption_work_between_relevo_and_keepalived(pair: VrrpPair) -> None:
     high, low = pair.nodes
-    pair.start(low)
-    pair.wait_for_master(low)
-    pair.start(high)
-    pair.wait_for_master(high, 12, low)  # the lower-priority node became backup
-    refused = {**pair.refused(high), **pair.refused(low)}
+    low.start()
+    pair.wait_for_holder(low, 12)
+    high.start()
+    pair.wait_for_holder(high, 12)  # the lower-priority node became backup
+    refused = {**high.refused(), **low.refused()}
     pair.crash(high)
-    pair.wait_for_master(low)  # takeover after the master down timer
+    pair.wait_for_holder(low, 12)  # takeover after the master down timer
     pair.revive(high)
-    pair.wait_for_master(high, 12, low)
-    pair.stop(high)
-    elapsed = pair.wait_for_master(low, 3)  # takeover on priority 0, before the timer expires
+    pair.wait_for_holder(high, 12)
+    high.stop()
+    elapsed = wait_until(low.has_vip, 3, pair.logs, interval_s=0.01)  # takeover on priority 0, before the timer expires
     assert elapsed < 1.5, f"the priority 0 advert had no effect: {elapsed:.2f} s"
-    refused |= pair.refused(low)
+    refused |= low.refused()
     assert refused == {}, pair.logs()
     for node in pair.nodes:
-        if node.program == "keepalived":
-            lines = pair.cluster.log_text(node.host).splitlines()
+        if node.runs_keepalived:
+            lines = node.log().splitlines()
             assert lines, "keepalived logged nothing"
             rejections = [line for line in lines if REJECTIONS.search(line) and not HARMLESS.search(line)]
             assert rejections == [], pair.logs()

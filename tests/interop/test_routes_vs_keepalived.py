@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-import subprocess
 import time
+from pathlib import Path
 
 import pytest
 
-from tests.conftest import program
-from tests.interop.pair import Node, Pair
+from tests.interop.pair import VrrpNode, VrrpPair
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -31,34 +30,31 @@ ROUTES = """
 ENTRIES = 9
 
 
-def routes_and_rules(pair: Pair, node: Node) -> list[str]:
+def routes_and_rules(node: VrrpNode) -> list[str]:
     """Return a director's routes and rules as ``ip`` shows them, without the system's own."""
     found = []
-    with pair.cluster.backend.inside(node.host):
-        for command in ("route show table all proto keepalived", "rule show"):
-            text = subprocess.run(["ip", "-4", *command.split()], check=True, capture_output=True, text=True).stdout
-            joined = re.sub(r"\n\s+", " ", text)  # next hops are printed on separate lines
-            # Relevo gives a route without a gateway link scope, as ip-route(8) does; keepalived uses global scope.
-            found += [" ".join(line.replace(" scope link", "").split()) for line in joined.splitlines()]
+    for command in ("route show table all proto keepalived", "rule show"):
+        text = node.host.run("ip", "-4", *command.split())
+        joined = re.sub(r"\n\s+", " ", text)  # next hops are printed on separate lines
+        # Relevo gives a route without a gateway link scope, as ip-route(8) does; keepalived uses global scope.
+        found += [" ".join(line.replace(" scope link", "").split()) for line in joined.splitlines()]
     return sorted(line for line in found if not re.search(r"lookup (local|main|default)$", line))
 
 
-def installed_by(name: str) -> list[str]:
+def installed_by(name: str, directory: Path) -> list[str]:
     """Return the routes and rules that a program installs as master, and check that it removes them when it stops."""
-    pair = Pair((name, name), version=3, interval=0.1, more=ROUTES, keepalived=program("keepalived"))
-    node = pair.nodes[0]
-    try:
-        pair.start(node)
-        pair.wait_for_master(node)
-        wait_until(lambda: len(routes_and_rules(pair, node)) >= ENTRIES, 10, f"{name} has installed its routes\n{pair.logs()}")
+    with VrrpPair(directory, (name, name), version=3, interval=0.1, more=ROUTES) as pair:
+        node = pair.nodes[0]
+        node.start()
+        pair.wait_for_holder(node, 12)
+        wait_until(lambda: len(routes_and_rules(node)) >= ENTRIES, 10, f"{name} has installed its routes\n{pair.logs()}")
         time.sleep(0.2)  # an unexpected extra entry would appear by now
-        shown = routes_and_rules(pair, node)
-        pair.stop(node)
-        wait_until(lambda: not routes_and_rules(pair, node), 10, f"{name} has removed its routes")
+        shown = routes_and_rules(node)
+        node.stop()
+        wait_until(lambda: not routes_and_rules(node), 10, f"{name} has removed its routes")
         return shown
-    finally:
-        pair.close()
 
 
-def test_virtual_routes_and_rules_match_keepalived_and_are_removed_on_stop() -> None:
-    assert installed_by("relevo") == installed_by("keepalived")
+def test_virtual_routes_and_rules_match_keepalived_and_are_removed_on_stop(tmp_path_factory: pytest.TempPathFactory) -> None:
+    ours, theirs = (installed_by(name, tmp_path_factory.mktemp(name)) for name in ("relevo", "keepalived"))
+    assert ours == theirs

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
@@ -15,7 +16,7 @@ from relevo.lab.cluster import Cluster
 from relevo.wire import ndp
 from relevo.wire.arp import ETHERTYPE, Claim, gratuitous_arp
 from tests.conftest import program
-from tests.interop.pair import HOST_ADDRESS6, VIPS6, Pair
+from tests.interop.pair import VrrpPair
 from tests.netns.conftest import StartExample, state_of, wait_for_log
 from tests.netns.example_cluster import web
 from tests.support.waiting import wait_until
@@ -26,10 +27,10 @@ ADDRESS = "192.168.6.240"
 FORGED = bytes.fromhex("02c0ffee0001")
 
 
-def cached_mac(cluster: Cluster, address: str = ADDRESS) -> str:
+def cached_mac(cluster: Cluster) -> str:
     """Return the MAC address in the client's neighbour cache."""
     with cluster.backend.inside(cluster.topology.client):
-        shown = subprocess.run([program("ip"), "neigh", "show", address], check=True, capture_output=True, text=True).stdout
+        shown = subprocess.run([program("ip"), "neigh", "show", ADDRESS], check=True, capture_output=True, text=True).stdout
     return shown.partition("lladdr ")[2].partition(" ")[0]
 
 
@@ -57,29 +58,28 @@ def test_ipv4_vip_conflict_is_logged_and_the_vip_is_defended(start_example: Star
     )
 
 
-def test_ipv6_vip_conflict_is_logged_and_the_vip_is_defended() -> None:
-    pair = Pair(("relevo", "relevo"), version=3, interval=0.1, ipv6=True)
-    try:
-        cluster, (high, low), address = pair.cluster, pair.nodes, VIPS6[1]
-        pair.add_ipv6_address(pair.client, HOST_ADDRESS6.format(250))
+def test_ipv6_vip_conflict_is_logged_and_the_vip_is_defended(tmp_path: Path) -> None:
+    def mac_at_client() -> str:
+        return pair.client.ip(f"neigh show {pair.vip}").partition("lladdr ")[2].partition(" ")[0]
+
+    with VrrpPair(tmp_path, version=3, interval=0.1, ipv6=True) as pair:
+        high, low = pair.nodes
         for node in pair.nodes:
-            pair.start(node)
-        pair.wait_for_master(high, 15, low)
-        with cluster.backend.inside(pair.client), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
-            sock.sendto(b"who has it?", (address, 9))
-        wait_until(lambda: bool(cached_mac(cluster, address)), 10, "the client has resolved the VIP")
-        owner = cached_mac(cluster, address)
-        with cluster.backend.inside(low.host), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+            node.start()
+        pair.wait_for_holder(high, 15)
+        with pair.client.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+            sock.sendto(b"who has it?", (pair.vip, 9))
+        wait_until(mac_at_client, 10, "the client has resolved the VIP")
+        owner = mac_at_client()
+        with low.host.socket(socket.AF_PACKET, socket.SOCK_RAW) as sock:
 
             def forged() -> bool:
-                sock.sendto(ndp.neighbour_advertisement(FORGED, address), ("eth0", ndp.ETHERTYPE))
-                return cached_mac(cluster, address) == FORGED.hex(":")
+                sock.sendto(ndp.neighbour_advertisement(FORGED, pair.vip), ("eth0", ndp.ETHERTYPE))
+                return mac_at_client() == FORGED.hex(":")
 
             wait_until(forged, 10, "the client caches the forged MAC address")
-        wait_for_log(cluster, high.host, f"(VI_1) host {FORGED.hex(':')} also uses VIP {address}")
-        wait_until(lambda: cached_mac(cluster, address) == owner, 20, "the client sends to the master again")
-    finally:
-        pair.close()
+        high.wait_for_log(f"(VI_1) host {FORGED.hex(':')} also uses VIP {pair.vip}", 10)
+        wait_until(lambda: mac_at_client() == owner, 20, "the client sends to the master again")
 
 
 @pytest.mark.usefixtures("lone_host")

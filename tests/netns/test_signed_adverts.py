@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.interop.pair import Node, Pair
-from tests.netns.conftest import wait_for_log
+from tests.interop.pair import VrrpPair
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -22,12 +20,11 @@ def key(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def pair(key: Path) -> Iterator[Pair]:
+def pair(key: Path, tmp_path: Path) -> Iterator[VrrpPair]:
     """Two directors that sign their adverts with the key."""
     signing = f"auth_hmac {{\n        key 1 file:{key}\n        active_key 1\n    }}"
-    made = Pair(("relevo", "relevo"), version=3, interval=0.1, more=signing)
-    yield made
-    made.close()
+    with VrrpPair(tmp_path, version=3, interval=0.1, more=signing) as pair:
+        yield pair
 
 
 def write(key: Path, text: str) -> None:
@@ -35,28 +32,24 @@ def write(key: Path, text: str) -> None:
     key.chmod(0o600)
 
 
-def reload(pair: Pair, node: Node) -> None:
-    os.kill(pair.cluster.snapshot(node.host).pid, signal.SIGHUP)
-
-
-def test_instance_waits_for_its_key_and_then_accepts_its_peer(pair: Pair, key: Path) -> None:
+def test_instance_waits_for_its_key_and_then_accepts_its_peer(pair: VrrpPair, key: Path) -> None:
     high, low = pair.nodes
-    pair.start(high)
-    wait_for_log(pair.cluster, high.host, f"cannot read {key}")
-    wait_for_log(pair.cluster, high.host, "cannot read auth_hmac key 1 from its file")
+    high.start()
+    high.wait_for_log(f"cannot read {key}", 10)
+    high.wait_for_log("cannot read auth_hmac key 1 from its file", 10)
     write(key, "hex:" + "5a" * 32)
-    reload(pair, high)
-    pair.wait_for_master(high)
+    high.process.send_signal(signal.SIGHUP)
+    pair.wait_for_holder(high, 12)
     key.chmod(0o644)  # insecure permissions must not interrupt service
-    reload(pair, high)
-    wait_for_log(pair.cluster, high.host, f"{key}: the key is accessible to other users; the previous key stays in use")
+    high.process.send_signal(signal.SIGHUP)
+    high.wait_for_log(f"{key}: the key is accessible to other users; the previous key stays in use", 10)
     key.chmod(0o600)
-    assert pair.has_address(high)
-    pair.start(low)
-    wait_for_log(pair.cluster, low.host, "Entering BACKUP STATE")
+    assert high.has_vip()
+    low.start()
+    low.wait_for_log("Entering BACKUP STATE", 10)
     pair.crash(high)
-    pair.wait_for_master(low)
+    pair.wait_for_holder(low, 12)
     pair.revive(high)
-    pair.wait_for_master(high, 12, low)
-    assert pair.refused(low) == {}
+    pair.wait_for_holder(high, 12)
+    assert low.refused() == {}
     assert "5a5a" not in pair.logs()
