@@ -17,7 +17,7 @@ from tests.deployments.options import add_docker_bridge, authenticated_sync
 from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, Smtp, Sql
 from tests.deployments.routers import add_router_pair
 from tests.deployments.servers import Container, Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 from tests.interop.databases.servers import PASSWORD, USER
 from tests.processes import write_script
 from tests.unit.docs.code_blocks import database_services
@@ -39,10 +39,10 @@ def documented(page: str, text: str) -> str:
     return next(block for block in blocks if text in block)
 
 
-def web_farm(site: Site) -> None:
+def web_farm(site: DeploymentSite) -> None:
     text = documented("README.md", "virtual_server")
-    site.add_node(text, front="192.0.2.1")
-    site.add_node(generate_peer(text, "README.md").text, front="192.0.2.2")
+    site.add_balancer(text, front="192.0.2.1")
+    site.add_balancer(generate_peer(text, "README.md").text, front="192.0.2.2")
     for number in (11, 12):
         machine = site.add_machine(f"web{number}", front=site.address(number))
         machine.configure(documented("docs/guides/getting-started.md", "arp_ignore"))
@@ -51,7 +51,7 @@ def web_farm(site: Site) -> None:
     site.sessions = (BUSY, IDLE, DOWNLOAD)
 
 
-def web_farm_with_mark(site: Site) -> None:
+def web_farm_with_mark(site: DeploymentSite) -> None:
     web_farm(site)
     site.replace("virtual_server 192.0.2.80 80", "virtual_server fwmark 1")
     site.unset("protocol")
@@ -59,9 +59,9 @@ def web_farm_with_mark(site: Site) -> None:
     site.configure_nodes("iptables -t mangle -A PREROUTING -d 192.0.2.80 -p tcp --dport 80 -j MARK --set-mark 1")
 
 
-def two_node_nat(site: Site) -> None:
+def two_node_nat(site: DeploymentSite) -> None:
     for number, name in ((251, "master"), (252, "backup")):
-        node = site.add_node(example(f"two-node-nat/{name}.conf"), front=site.address(number))
+        node = site.add_balancer(example(f"two-node-nat/{name}.conf"), front=site.address(number))
         MailServer(node, "127.0.0.1")
     monitor = site.add_machine("monitor", front=site.address(50))
     for number in (4, 5):
@@ -78,7 +78,7 @@ def two_node_nat(site: Site) -> None:
     site.sessions = (BUSY, IDLE, DOWNLOAD)
 
 
-def two_node_nat_with_mark(site: Site) -> None:
+def two_node_nat_with_mark(site: DeploymentSite) -> None:
     """The web servers have port 0, which stands for every port."""
     two_node_nat(site)
     site.replace(f"virtual_server {site.vip} 80", "virtual_server fwmark 1")
@@ -87,11 +87,11 @@ def two_node_nat_with_mark(site: Site) -> None:
     site.configure_nodes(f"iptables -t mangle -A PREROUTING -d {site.vip} -p tcp --dport 80 -j MARK --set-mark 1")
 
 
-def direct_routing_nodes(site: Site) -> None:
+def direct_routing_nodes(site: DeploymentSite) -> None:
     """The nodes are the servers of the README. ``backup_only`` keeps a backup from balancing the packets again."""
     text = documented("README.md", "virtual_server")
     for number, own_text in ((11, text), (12, generate_peer(text, "README.md").text)):
-        node = site.add_node(own_text, front=site.address(number))
+        node = site.add_balancer(own_text, front=site.address(number))
         node.configure(documented("docs/guides/getting-started.md", "arp_ignore"))
         node.configure("sysctl -w net.ipv4.vs.backup_only=1")
         site.servers.append(Nginx(node))
@@ -99,15 +99,15 @@ def direct_routing_nodes(site: Site) -> None:
     site.sessions = (BUSY, IDLE)
 
 
-def router_pair(site: Site) -> None:
+def router_pair(site: DeploymentSite) -> None:
     add_router_pair(site)
     site.sessions = (BUSY, IDLE, DOWNLOAD)
 
 
-def dns_hosts(site: Site) -> None:
+def dns_hosts(site: DeploymentSite) -> None:
     assert documented(NODES_AS_SERVERS, "DNS_CHECK") in example("two-dns-hosts/dns-1.conf")
     for number in (1, 2):
-        node = site.add_node(example(f"two-dns-hosts/dns-{number}.conf"), front=site.address(number))
+        node = site.add_balancer(example(f"two-dns-hosts/dns-{number}.conf"), front=site.address(number))
         site.servers.append(Knot(node))
     site.has_source_nat = True
     site.add_remote_clients("TCP resolvers", DnsOverTcp, 53)
@@ -115,26 +115,26 @@ def dns_hosts(site: Site) -> None:
     site.sessions = (BUSY, IDLE)
 
 
-def add_serving_nodes(site: Site, check: str, port: int) -> list[Machine]:
+def add_serving_nodes(site: DeploymentSite, check: str, port: int) -> list[Machine]:
     """Add a node for each real server of the guide's example with this check, and clients on all of them."""
     text = documented(NODES_AS_SERVERS, "vrrp_instance") + documented(NODES_AS_SERVERS, check)
     site.has_source_nat = True
     site.add_remote_clients("remote clients", Http, port)
     for index, address in enumerate(re.findall(r"real_server (\S+)", text)):
-        node = site.add_node(text.replace("priority 150", f"priority {150 - 50 * index}"), front=address)
+        node = site.add_balancer(text.replace("priority 150", f"priority {150 - 50 * index}"), front=address)
         site.clients.append(Client(f"clients on {node.name}", node, Http, (site.vip, port), ports=PORTS_ON_NODES))
     return [node.machine for node in site.nodes]
 
 
-def containers(site: Site) -> None:
+def containers(site: DeploymentSite) -> None:
     published, port = map(int, re.search(r"-p (\d+):(\d+)", documented(NODES_AS_SERVERS, "docker run")).groups())
     nodes = add_serving_nodes(site, "HTTP_GET", 80)
     add_docker_bridge(site)
-    site.servers += (Container(site.network, node, published, port) for node in nodes)
+    site.servers += (Container(site, node, published, port) for node in nodes)
     site.sessions = (BUSY, IDLE)
 
 
-def api_servers(site: Site) -> None:
+def api_servers(site: DeploymentSite) -> None:
     """nginx without TLS stands for the API server."""
     site.servers += (Nginx(node, 6443) for node in add_serving_nodes(site, "SSL_GET", 8443))
     site.replace("SSL_GET { url { path /readyz }", "HTTP_GET { url { path / }")
@@ -142,7 +142,7 @@ def api_servers(site: Site) -> None:
     site.sessions = (BUSY, SessionKind("reader", Activity.READS, Http.watch))
 
 
-def postgres(site: Site) -> None:
+def postgres(site: DeploymentSite) -> None:
     database_pair(site, Postgres)
     # Each connection starts a process, and a user-mode kernel manages only about five per second.
     site.round_s = 2.8
@@ -156,7 +156,7 @@ def postgres(site: Site) -> None:
     )
 
 
-def redis(site: Site) -> None:
+def redis(site: DeploymentSite) -> None:
     database_pair(site, Redis)
     site.add_remote_clients("applications", Resp, 6379)
     site.sessions = (
@@ -166,27 +166,27 @@ def redis(site: Site) -> None:
     )
 
 
-def haproxy_pair(site: Site) -> None:
+def haproxy_pair(site: DeploymentSite) -> None:
     site.servers.append(Nginx(site.add_machine("web", front=site.address(11))))
     first = Path(__file__).with_name("haproxy_with_scripts.conf").read_text()
     swapped = re.sub(r"(?<=192\.0\.2\.)[12]\b", lambda found: "2" if found[0] == "1" else "1", first)
     second = swapped.replace("PROXY_1", "PROXY_2").replace("priority 150", "priority 100")
     for number, text in enumerate((first, second), 1):
-        node = site.add_node(text, front=site.address(number))
+        node = site.add_balancer(text, front=site.address(number))
         Haproxy(node, site.servers)
     site.replace("/usr/local/bin/move-address", add_cloud_routing(site))
     site.add_remote_clients("browsers", Http, 80)
     site.sessions = (BUSY, IDLE, DOWNLOAD)
 
 
-def database_pair(site: Site, kind: type[Database]) -> None:
+def database_pair(site: DeploymentSite, kind: type[Database]) -> None:
     """The servers have their own LAN, whose gateway is a second VIP."""
     instance = documented("docs/guides/forwarding-methods.md", "dev eth1").replace("10.0.0.1/24", "10.0.0.254/24")
     instance = instance.replace("interface eth0", "interface eth0\n    priority 150")
     source_group = documented("docs/guides/connection-sync.md", "laddr_group_name").partition("local_address_group")[2]
     text = f"{instance}local_address_group{source_group.partition('virtual_server')[0]}{database_services(kind.kind.keyword)}"
-    site.add_node(text, front="192.0.2.1", back="10.0.0.251")
-    site.add_node(generate_peer(text, "databases.md").text, front="192.0.2.2", back="10.0.0.252")
+    site.add_balancer(text, front="192.0.2.1", back="10.0.0.251")
+    site.add_balancer(generate_peer(text, "databases.md").text, front="192.0.2.2", back="10.0.0.252")
     site.replace("/etc/relevo/check.password", str(site.write_secret("password", PASSWORD)))
     site.set("virtual_server", "laddr_group_name", "vip")
     if site.plane == "ipvs":
@@ -197,7 +197,7 @@ def database_pair(site: Site, kind: type[Database]) -> None:
     site.servers = [site.writer, kind(site.add_machine("db2", "10.0.0.254", back="10.0.0.2"), site.writer)]
 
 
-def add_kube_proxy(site: Site) -> None:
+def add_kube_proxy(site: DeploymentSite) -> None:
     """kube-proxy's rules, and one of its services with a client. It uses IPVS where Relevo does."""
     pod = Nginx(site.add_machine("pod", front=site.address(30)))
     site.configure_nodes("""
@@ -222,7 +222,7 @@ def add_kube_proxy(site: Site) -> None:
     site.clients.append(Client("clients of kube-proxy", site.nodes[0].machine, Http, ("10.96.0.10", 80)))
 
 
-def add_cloud_routing(site: Site) -> str:
+def add_cloud_routing(site: DeploymentSite) -> str:
     """Let the router ignore ARP for the VIP, and return the script that assigns the VIP to a node."""
     api = site.directory / "api"
     os.mkfifo(api)
@@ -245,7 +245,7 @@ DATABASE_EVENTS: Final = (*NODE_EVENTS, "writer_drain", "full_server", "switchov
 
 @dataclass(frozen=True)
 class Deployment:
-    build: Callable[[Site], None]
+    build: Callable[[DeploymentSite], None]
     vip: str
     programs: tuple[str, ...]
     events: tuple[str, ...]

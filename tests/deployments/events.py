@@ -9,7 +9,7 @@ from tests.deployments.bystanders.traffic_control import TcUser, forms
 from tests.deployments.observer import Observer
 from tests.deployments.rules import Disturbance
 from tests.deployments.servers import Database, Haproxy
-from tests.deployments.site import MASTER_DOWN_S, Site
+from tests.deployments.site import MASTER_DOWN_S, DeploymentSite
 from tests.support.daemon import LIMIT_S
 
 SYNC_DELAY_S: Final = 5.0
@@ -18,7 +18,7 @@ TRACKER_S: Final = 4.0
 """``interval`` times ``fall`` in the HAProxy example."""
 
 
-def handover(site: Site) -> dict[str, Any]:
+def handover(site: DeploymentSite) -> dict[str, Any]:
     """Return the effects of a planned change of the master. If it loses connections, it also loses requests in progress."""
     effects: dict[str, Any] = {"disturbances": _takeover_disturbances(site)}
     if site.lost_at_failover:
@@ -28,7 +28,7 @@ def handover(site: Site) -> dict[str, Any]:
     return effects
 
 
-def _takeover_disturbances(site: Site) -> list[Disturbance]:
+def _takeover_disturbances(site: DeploymentSite) -> list[Disturbance]:
     """The former master still routes the packets for its own MAC address, but not those for a virtual one."""
     disturbances = []
     if site.has("use_vmac"):
@@ -38,38 +38,38 @@ def _takeover_disturbances(site: Site) -> list[Disturbance]:
     return disturbances
 
 
-def reload(site: Site, observer: Observer) -> None:
+def reload(site: DeploymentSite, observer: Observer) -> None:
     """Change a setting of the instance and of every health check."""
     value = 1 + len(observer.steps) % 2
     site.set("vrrp_instance", "garp_master_repeat", value)
     site.set("virtual_server", "warmup", value)
     with observer.step("the nodes reload"):
         for node in site.nodes:
-            node.daemon.file.write_text(node.text)
+            node.file.write_text(node.text)
         site.on_all_nodes("reload")
 
 
-def restart(site: Site, observer: Observer) -> None:
+def restart(site: DeploymentSite, observer: Observer) -> None:
     master = site.master()
     with observer.step("the master stops", **handover(site)):
-        master.daemon.stop()
+        master.stop()
     observer.open_sessions()
     with observer.step("the node starts again", **_return_of_node(site)):
         master.start()
         site.wait_for_election()
 
 
-def planned_failover(site: Site, observer: Observer) -> None:
+def planned_failover(site: DeploymentSite, observer: Observer) -> None:
     master = site.master()
     with observer.step("planned failover", **handover(site)):
-        master.command("failover", site.instance)
+        master.run("failover", site.instance)
     observer.open_sessions()
     with observer.step("failback", **handover(site)):
-        master.command("failover", "--back", site.instance)
+        master.run("failover", "--back", site.instance)
         site.wait_for_election()
 
 
-def node_crash(site: Site, observer: Observer) -> None:
+def node_crash(site: DeploymentSite, observer: Observer) -> None:
     machine = site.master().machine
     is_server = machine.address in site.all_servers
     if not site.lost_at_failover:
@@ -88,12 +88,12 @@ def node_crash(site: Site, observer: Observer) -> None:
         site.wait_for_election()
 
 
-def backup_restart(site: Site, observer: Observer) -> None:
+def backup_restart(site: DeploymentSite, observer: Observer) -> None:
     """Both a stop and the start after a kill remove what the daemon has left on the host."""
     backup = next(node for node in site.nodes if node is not site.master())
     with observer.step("the backup stops"):
-        backup.command("stop")
-        backup.daemon.process.wait(LIMIT_S)
+        backup.run("stop")
+        backup.process.wait(LIMIT_S)
     with observer.step("the backup starts again"):
         backup.start()
         site.wait_for_election()
@@ -103,7 +103,7 @@ def backup_restart(site: Site, observer: Observer) -> None:
         site.wait_for_election()
 
 
-def tc_changes(site: Site, observer: Observer) -> None:
+def tc_changes(site: DeploymentSite, observer: Observer) -> None:
     """The other user of tc leaves, and installs each of its forms while the daemons run. Its original form is the last."""
     users = [bystander for bystander in site.bystanders if isinstance(bystander, TcUser)]
     original = users[0].form
@@ -116,11 +116,11 @@ def tc_changes(site: Site, observer: Observer) -> None:
                 user.change_to(form)
 
 
-def _return_of_node(site: Site) -> dict[str, Any]:
+def _return_of_node(site: DeploymentSite) -> dict[str, Any]:
     return {"observe_s": MASTER_DOWN_S} if site.has("nopreempt") else handover(site)
 
 
-def tracker_failure(site: Site, observer: Observer) -> None:
+def tracker_failure(site: DeploymentSite, observer: Observer) -> None:
     (haproxy,) = (program for program in site.master().machine.programs if isinstance(program, Haproxy))
     with observer.step("HAProxy exits on the master", detection_s=TRACKER_S + 1, may_end=site.all_servers):
         haproxy.kill()
@@ -130,7 +130,7 @@ def tracker_failure(site: Site, observer: Observer) -> None:
         site.wait_for_election()
 
 
-def drain(site: Site, observer: Observer) -> None:
+def drain(site: DeploymentSite, observer: Observer) -> None:
     server = site.servers[0]
     disturbances = [Disturbance.IPVS_SYSCTLS] if site.has("persistence_timeout") else []
     with observer.step("a server is drained", disturbances=disturbances):
@@ -142,7 +142,7 @@ def drain(site: Site, observer: Observer) -> None:
         site.on_all_nodes("server", "all", server.address, "ready", "--wait")
 
 
-def maintenance(site: Site, observer: Observer) -> None:
+def maintenance(site: DeploymentSite, observer: Observer) -> None:
     server = site.servers[-1]
     with observer.step(
         "a server enters maintenance", detection_s=0.0, relevo_ends=[server.address], disturbances=[Disturbance.IPVS_SYSCTLS]
@@ -152,7 +152,7 @@ def maintenance(site: Site, observer: Observer) -> None:
         site.on_all_nodes("server", "all", server.address, "ready")
 
 
-def server_failure(site: Site, observer: Observer) -> None:
+def server_failure(site: DeploymentSite, observer: Observer) -> None:
     server = site.servers[-1]
     with observer.step("a server exits", detection_s=site.refusal_s, may_end=[server.address], observe_s=site.refusal_s):
         server.kill()
@@ -160,28 +160,28 @@ def server_failure(site: Site, observer: Observer) -> None:
         server.start()
 
 
-def writer_drain(site: Site, observer: Observer) -> None:
+def writer_drain(site: DeploymentSite, observer: Observer) -> None:
     with observer.step("the writer is drained", can_serve=False):
-        site.master().command("server", "all", site.writer.address, "drain", "--all-nodes")
+        site.master().run("server", "all", site.writer.address, "drain", "--all-nodes")
     with observer.step("the writer is ready", detection_s=0.0):
-        site.master().command("server", "all", site.writer.address, "ready", "--all-nodes")
+        site.master().run("server", "all", site.writer.address, "ready", "--all-nodes")
 
 
-def full_server(site: Site, observer: Observer) -> None:
+def full_server(site: DeploymentSite, observer: Observer) -> None:
     with observer.step("the writer is full", can_serve=False, observe_s=site.refusal_s + 1):
         site.writer.set_full(True)
     with observer.step("the writer has room again", detection_s=site.rise_s):
         site.writer.set_full(False)
 
 
-def switchover(site: Site, observer: Observer) -> None:
+def switchover(site: DeploymentSite, observer: Observer) -> None:
     former = site.writer
     with observer.step("the databases change roles", detection_s=site.rise_s, relevo_ends=[former.address]):
         promote_replica(site)
         former.follow(site.writer)
 
 
-def writer_crash(site: Site, observer: Observer) -> None:
+def writer_crash(site: DeploymentSite, observer: Observer) -> None:
     former = site.writer
     with observer.step("the writer crashes", detection_s=site.silence_s, relevo_ends=[former.address]):
         former.machine.power_off()
@@ -192,11 +192,11 @@ def writer_crash(site: Site, observer: Observer) -> None:
         former.machine.power_on()
 
 
-def replica_of(site: Site) -> Database:
+def replica_of(site: DeploymentSite) -> Database:
     (replica,) = (server for server in site.servers if server is not site.writer)
     return replica
 
 
-def promote_replica(site: Site) -> None:
+def promote_replica(site: DeploymentSite) -> None:
     site.writer = replica_of(site)
     site.writer.promote()

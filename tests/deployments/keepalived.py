@@ -4,44 +4,32 @@ from __future__ import annotations
 
 import re
 import signal
+from collections.abc import Sequence
+from pathlib import Path
 
-from tests.deployments.site import Node
-from tests.support.daemon import LIMIT_S, Daemon
-from tests.support.waiting import wait_until
+from tests.deployments.site import MachineNode
+from tests.support.site import KEEPALIVED
 
 
-class KeepalivedDaemon(Daemon):
+class KeepalivedNode(MachineNode):
     def start(self) -> None:
-        self.run_dir.mkdir(exist_ok=True)
-        self._log_start = len(self.log()) if self.log_file.exists() else 0
-        self._separate_braces()
-        pid_files = ("-p", self.run_dir / "parent", "-r", self.run_dir / "vrrp", "-c", self.run_dir / "checker")
-        self.start_program(["keepalived", "--dont-fork", "--log-console", "--no-syslog", "-f", self.file, *pid_files])
+        self.program = KEEPALIVED
+        super().start()
 
-    def reload(self) -> None:
+    def start_program(self, argv: Sequence[str | Path]) -> None:
         self._separate_braces()
-        self.process.send_signal(signal.SIGHUP)
+        super().start_program(argv)
 
     def state(self) -> str:
-        log = self.log()[self._log_start :]
-        assert "Respawning" not in log, "keepalived has crashed"
-        states = re.findall(r"Entering (\w+) STATE", log)
-        return states[-1] if states and self.is_running else ""
+        assert "Respawning" not in self.log_since_start(), "keepalived has crashed"
+        return super().state()
 
-    def _separate_braces(self) -> None:
-        """keepalived does not read a block that is written in one line."""
-        self.file.write_text(self.file.read_text().replace("{ ", "{\n").replace(" }", "\n}"))
-
-
-class KeepalivedNode(Node):
-    daemon_type = KeepalivedDaemon
-
-    def command(self, *words: str) -> None:
+    def run(self, *words: str) -> None:
         match words:
             case ("reload",):
-                self.daemon.reload()
+                self._reload()
             case ("stop",):
-                self.daemon.stop()
+                self.stop()
             case ("failover", "--back", _):
                 self._reload_until(self.text, "MASTER")
             case ("failover", _):
@@ -50,6 +38,14 @@ class KeepalivedNode(Node):
                 raise NotImplementedError(f"keepalived has no equivalent of: relevo {' '.join(words)}")
 
     def _reload_until(self, text: str, state: str) -> None:
-        self.daemon.file.write_text(text)
-        self.daemon.reload()
-        wait_until(lambda: self.daemon.state() == state, LIMIT_S, f"{self.machine.name} is {state}")
+        self.file.write_text(text)
+        self._reload()
+        self.wait_for_state(state)
+
+    def _reload(self) -> None:
+        self._separate_braces()
+        self.process.send_signal(signal.SIGHUP)
+
+    def _separate_braces(self) -> None:
+        """keepalived does not read a block that is written in one line."""
+        self.file.write_text(self.file.read_text().replace("{ ", "{\n").replace(" }", "\n}"))

@@ -18,7 +18,7 @@ from relevo.observe.health import health_of
 from tests.deployments import rules
 from tests.deployments.clients import Activity, Client, Session
 from tests.deployments.rules import Attempt, SessionResult, Step, Symptom, Violation
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
 
@@ -61,7 +61,7 @@ class Status(NamedTuple):
 
 
 class Observer:
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: DeploymentSite) -> None:
         self.violations: list[Violation] = []
         self.steps: list[str] = []
         self.timeline: list[str] = []
@@ -272,9 +272,9 @@ class Observer:
     def _problems_of_master(self) -> tuple[str, tuple[Problem, ...]]:
         for node in self._site.nodes:
             with contextlib.suppress(ControlError):
-                snapshot = node.daemon.snapshot()
+                snapshot = node.snapshot()
                 if any(instance.state == "MASTER" for instance in snapshot.vrrp.instances):
-                    return node.machine.name, health_of(snapshot, every_subject=True).problems
+                    return node.name, health_of(snapshot, every_subject=True).problems
         return "none", ()
 
     def _judge_served_service(self, step: Step, client: Client, statuses: list[Status]) -> None:

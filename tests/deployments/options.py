@@ -3,49 +3,49 @@
 from __future__ import annotations
 
 import itertools
-import secrets
 from typing import Final
 
 from tests.deployments.clients import Client
-from tests.deployments.site import CLIENTS, Site
+from tests.deployments.site import CLIENTS, DeploymentSite
 from tests.interop.firewalls import programs
+from tests.support.daemon import write_key
 
 PORT_REUSE: Final = "clients that reuse ports"
 PORT_REUSE_S: Final = 5.6
 """The interval at which these clients use each port. It is longer than their timeout."""
 
 
-def sync(site: Site) -> None:
+def sync(site: DeploymentSite) -> None:
     if site.plane in ("ipvs", "ebpf"):
         site.set("global_defs", "lvs_sync_daemon", f"eth0 {site.instance}")
 
 
-def authenticated_sync(site: Site) -> None:
+def authenticated_sync(site: DeploymentSite) -> None:
     """The settings with which FULLNAT sessions survive a failover."""
     sync(site)
-    site.set("global_defs", "lvs_sync_key", f"file:{site.write_secret('sync.key', secrets.token_hex(32))}")
+    site.set("global_defs", "lvs_sync_key", f"file:{write_key(site.directory / 'sync.key')}")
     site.set("vrrp_instance", "preempt_when_synced")
 
 
-def heartbeats(site: Site) -> None:
-    site.set("global_defs", "directors", " ".join(node.machine.address for node in site.nodes))
-    site.set("global_defs", "directors_key", f"file:{site.write_secret('key', secrets.token_hex(32))}")
+def heartbeats(site: DeploymentSite) -> None:
+    site.set("global_defs", "directors", " ".join(node.address for node in site.nodes))
+    site.set("global_defs", "directors_key", f"file:{site.key}")
     site.set("global_defs", "heartbeat_timeout", 2)  # a user-mode kernel on a busy host can pause for longer than the default
 
 
-def vmac(site: Site) -> None:
+def vmac(site: DeploymentSite) -> None:
     if not site.has("unicast_peer"):  # cloud networks do not allow another MAC address
         site.set("vrrp_instance", "use_vmac")
 
 
-def persistence(site: Site) -> None:
+def persistence(site: DeploymentSite) -> None:
     site.set("virtual_server", "persistence_timeout", 50)
     main = site.clients[0]
     addresses = itertools.cycle(f"{CLIENTS}.{number}" for number in (3, 4, 5))
     site.clients.append(Client("returning clients", site.remote, main.protocol, main.service, addresses))
 
 
-def firewall(site: Site) -> None:
+def firewall(site: DeploymentSite) -> None:
     """firewalld or ufw, set up as in the guide "Network setup". The rules of the site's other programs stay."""
     for loader, text in site.firewall_rules["firewall"].items():
         if not loader.startswith("ip6tables"):
@@ -58,13 +58,13 @@ def firewall(site: Site) -> None:
             site.configure_nodes(command)
 
 
-def add_docker_bridge(site: Site) -> None:
+def add_docker_bridge(site: DeploymentSite) -> None:
     """A site with containers needs the bridge before its options are applied."""
     create = "ip link add docker0 up type bridge && ip address add 172.17.0.1/16 dev docker0"
     site.configure_nodes(f"ip link show docker0 >/dev/null 2>&1 || {{ {create}; }}")
 
 
-def docker(site: Site) -> None:
+def docker(site: DeploymentSite) -> None:
     """Docker with a published port, and the guide's rule for the replies of the servers."""
     add_docker_bridge(site)
     for loader, text in site.firewall_rules["docker"].items():
@@ -73,12 +73,12 @@ def docker(site: Site) -> None:
     site.configure_nodes(accept_replies.replace("192.0.2.0", site.servers[0].address))
 
 
-def no_timestamps(site: Site) -> None:
+def no_timestamps(site: DeploymentSite) -> None:
     """The default of Windows clients."""
     site.remote.configure("sysctl -w net.ipv4.tcp_timestamps=0")
 
 
-def port_reuse(site: Site) -> None:
+def port_reuse(site: DeploymentSite) -> None:
     """A proxy or a NAT gateway, which uses each source port again after a few seconds."""
     main = site.clients[0]
     ports = itertools.cycle(range(9000, 9000 + round(PORT_REUSE_S / site.round_s) * len(site.serving)))

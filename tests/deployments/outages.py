@@ -14,7 +14,7 @@ from tests.deployments.clients import Client
 from tests.deployments.machine import Machine
 from tests.deployments.observer import Observer
 from tests.deployments.rules import STATUS_LIMIT_S
-from tests.deployments.site import CLIENTS, Site
+from tests.deployments.site import CLIENTS, DeploymentSite
 from tests.support.waiting import wait_until
 
 CLIENTS_PER_MONITOR: Final = 10
@@ -26,7 +26,7 @@ SERVING_S: Final = 10.0
 """The time for which clients are served before each outage."""
 
 
-def monitor_and_blocked_client(site: Site, observer: Observer) -> None:
+def monitor_and_blocked_client(site: DeploymentSite, observer: Observer) -> None:
     """From now on, a monitor in the VIP's LAN and a host that a firewall blocks connect to the main service."""
     main = site.clients[0]
     monitor = site.add_machine("watcher", front=site.address(51))
@@ -50,44 +50,44 @@ def _connect_forever(client: Client, period_s: float) -> None:
         time.sleep(period_s)
 
 
-def nodes_drop_clients(site: Site, observer: Observer) -> None:
+def nodes_drop_clients(site: DeploymentSite, observer: Observer) -> None:
     _firewall(site, observer, _nodes(site), f"INPUT -s {CLIENTS}.0/24 -p tcp --dport {site.clients[0].service[1]} -j DROP")
 
 
-def nodes_drop_udp_replies(site: Site, observer: Observer) -> None:
+def nodes_drop_udp_replies(site: DeploymentSite, observer: Observer) -> None:
     _firewall(site, observer, _nodes(site), f"POSTROUTING -t mangle -p udp -d {CLIENTS}.0/24 -j DROP")
 
 
-def nodes_lose_route(site: Site, observer: Observer) -> None:
+def nodes_lose_route(site: DeploymentSite, observer: Observer) -> None:
     _commands(site, observer, _nodes(site), "ip route del default", f"ip route add default via {site.router.address}")
 
 
-def nodes_have_wrong_gateway(site: Site, observer: Observer) -> None:
+def nodes_have_wrong_gateway(site: DeploymentSite, observer: Observer) -> None:
     entry = f"{site.router.address} dev eth0"
     _commands(site, observer, _nodes(site), f"ip neighbour replace {entry} lladdr 2:0:0:0:0:99", f"ip neighbour del {entry}")
 
 
-def servers_drop_clients(site: Site, observer: Observer) -> None:
+def servers_drop_clients(site: DeploymentSite, observer: Observer) -> None:
     _firewall(site, observer, _servers(site), f"INPUT -s {CLIENTS}.0/24 -j DROP")
 
 
-def servers_drop_new_clients(site: Site, observer: Observer) -> None:
+def servers_drop_new_clients(site: DeploymentSite, observer: Observer) -> None:
     _firewall(site, observer, _servers(site), f"INPUT -s {CLIENTS}.0/24 -p tcp --syn -j DROP")
 
 
-def servers_reject_clients(site: Site, observer: Observer) -> None:
+def servers_reject_clients(site: DeploymentSite, observer: Observer) -> None:
     _firewall(site, observer, _servers(site), f"INPUT -s {CLIENTS}.0/24 -p tcp -j REJECT --reject-with tcp-reset")
 
 
-def servers_lose_route(site: Site, observer: Observer) -> None:
+def servers_lose_route(site: DeploymentSite, observer: Observer) -> None:
     _commands(site, observer, _servers(site), f"ip route add blackhole {CLIENTS}.0/24", f"ip route del {CLIENTS}.0/24")
 
 
-def servers_lose_vip(site: Site, observer: Observer) -> None:
+def servers_lose_vip(site: DeploymentSite, observer: Observer) -> None:
     _commands(site, observer, _servers(site), f"ip address del {site.vip}/32 dev lo", f"ip address add {site.vip}/32 dev lo")
 
 
-def servers_expect_proxy_header(site: Site, observer: Observer) -> None:
+def servers_expect_proxy_header(site: DeploymentSite, observer: Observer) -> None:
     def restart(options: str) -> None:
         for server in site.servers:
             server.listen_options = options
@@ -116,11 +116,11 @@ def visible_outages(deployment: str, plane: str) -> list[str]:
     return [event.__name__ for event, is_included in applies.items() if is_included]
 
 
-def _nodes(site: Site) -> list[Machine]:
+def _nodes(site: DeploymentSite) -> list[Machine]:
     return [node.machine for node in site.nodes]
 
 
-def _servers(site: Site) -> list[Machine]:
+def _servers(site: DeploymentSite) -> list[Machine]:
     return [server.machine for server in site.servers]
 
 
@@ -129,16 +129,16 @@ def _run(machines: Iterable[Machine], command: str) -> None:
         machine.shell(command)
 
 
-def _firewall(site: Site, observer: Observer, machines: list[Machine], rule: str) -> None:
+def _firewall(site: DeploymentSite, observer: Observer, machines: list[Machine], rule: str) -> None:
     _commands(site, observer, machines, f"iptables -I {rule}", f"iptables -D {rule}")
 
 
-def _commands(site: Site, observer: Observer, machines: list[Machine], begin: str, end: str) -> None:
+def _commands(site: DeploymentSite, observer: Observer, machines: list[Machine], begin: str, end: str) -> None:
     name = f"{', '.join(machine.name for machine in machines)}: {begin}"
     _outage(site, observer, name, lambda: _run(machines, begin), lambda: _run(machines, end))
 
 
-def _outage(site: Site, observer: Observer, name: str, begin: Callable[[], None], end: Callable[[], None]) -> None:
+def _outage(site: DeploymentSite, observer: Observer, name: str, begin: Callable[[], None], end: Callable[[], None]) -> None:
     # An earlier problem would count as the report of this outage.
     wait_until(lambda: not observer.problems, STATUS_LIMIT_S, lambda: f"no problem remains: {observer.problems}")
     time.sleep(Random(str(observer.steps)).uniform(0, RECONCILE_INTERVAL_S))  # at any phase of the readings

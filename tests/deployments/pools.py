@@ -14,7 +14,7 @@ from relevo.observe.health import health_of
 from tests.deployments import events
 from tests.deployments.deployments import BUSY, IDLE
 from tests.deployments.observer import Observer
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 from tests.interop.databases.servers import PASSWORD, PgBouncer, patroni_settings
 from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
@@ -23,12 +23,12 @@ from tests.unit.docs.code_blocks import database_services
 POOL_SIZE: Final = 20
 
 
-def large_pool(site: Site, observer: Observer) -> None:
+def large_pool(site: DeploymentSite, observer: Observer) -> None:
     """Enlarge the pool for the following events."""
     site.sessions = list(itertools.islice(itertools.cycle([*site.sessions, IDLE]), POOL_SIZE))
 
 
-def password_rotation(site: Site, observer: Observer) -> None:
+def password_rotation(site: DeploymentSite, observer: Observer) -> None:
     """The check has its own account, whose password changes in the database before it changes on the nodes."""
     site.writer.admin.run(f"CREATE USER relevo PASSWORD '{PASSWORD}'")
     for server in site.servers:
@@ -44,7 +44,7 @@ def password_rotation(site: Site, observer: Observer) -> None:
         site.on_all_nodes("reload")
 
 
-def pgbouncer_pause(site: Site, observer: Observer) -> None:
+def pgbouncer_pause(site: DeploymentSite, observer: Observer) -> None:
     poolers = {
         server: PgBouncer(server.address, primary=server.admin, inside=server.machine.host.inside).__enter__()
         for server in site.servers
@@ -60,7 +60,7 @@ def pgbouncer_pause(site: Site, observer: Observer) -> None:
         poolers[site.writer].run("RESUME")
 
 
-def patroni_restart(site: Site, observer: Observer) -> None:
+def patroni_restart(site: DeploymentSite, observer: Observer) -> None:
     """Patroni adopts the running writer in maintenance mode, in which it leaves PostgreSQL running at its exit."""
     host, database = site.writer.machine.host, site.writer.admin
     host.start(["etcd"], cwd=site.directory, stderr=subprocess.DEVNULL)
@@ -92,19 +92,19 @@ def patroni_restart(site: Site, observer: Observer) -> None:
         start()
 
 
-def _reconfigure(site: Site, observer: Observer, name: str) -> None:
+def _reconfigure(site: DeploymentSite, observer: Observer, name: str) -> None:
     observer.close_sessions()
     with observer.step(name, detection_s=site.rise_s):
         for node in site.nodes:
-            node.daemon.file.write_text(node.text)
+            node.file.write_text(node.text)
         site.on_all_nodes("reload")
 
 
-def _await_critical_problem(site: Site) -> None:
+def _await_critical_problem(site: DeploymentSite) -> None:
     """Let an interruption last until the checks of all nodes have noticed it."""
 
     def is_reported() -> bool:
-        states = (health_of(node.daemon.snapshot()) for node in site.nodes)
+        states = (health_of(node.snapshot()) for node in site.nodes)
         return all(any(problem.level is Level.CRITICAL for problem in state.problems) for state in states)
 
     wait_until(is_reported, LIMIT_S, "the nodes report the writer", interval_s=1.0)

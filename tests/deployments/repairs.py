@@ -13,7 +13,7 @@ from relevo.planes.ebpf.loader.pins import remove_pins
 from tests.deployments.events import SYNC_DELAY_S
 from tests.deployments.observer import Observer
 from tests.deployments.rules import Symptom
-from tests.deployments.site import MASTER_DOWN_S, Site
+from tests.deployments.site import MASTER_DOWN_S, DeploymentSite
 from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
 
@@ -27,41 +27,41 @@ class Loss(NamedTuple):
     ended_sessions: int
 
 
-def stopped_vrrp_process(site: Site, observer: Observer) -> Loss:
+def stopped_vrrp_process(site: DeploymentSite, observer: Observer) -> Loss:
     return _measure(site, observer, lambda: _stop_worker(site, "vrrp"))
 
 
-def stopped_balancer(site: Site, observer: Observer) -> Loss:
+def stopped_balancer(site: DeploymentSite, observer: Observer) -> Loss:
     """The kernel keeps forwarding, so the repair has nothing to gain here."""
     return _measure(site, observer, lambda: _stop_worker(site, "balancer"))
 
 
-def stopped_proxy(site: Site, observer: Observer) -> Loss:
+def stopped_proxy(site: DeploymentSite, observer: Observer) -> Loss:
     return _measure(site, observer, lambda: _stop_worker(site, "proxy"))
 
 
-def cleared_table(site: Site, observer: Observer) -> Loss:
+def cleared_table(site: DeploymentSite, observer: Observer) -> Loss:
     return _measure(site, observer, lambda: site.master().machine.shell("ipvsadm -C"))
 
 
-def removed_pins(site: Site, observer: Observer) -> Loss:
-    pins = registry.pin_directory(site.master().daemon.run_dir)
+def removed_pins(site: DeploymentSite, observer: Observer) -> Loss:
+    pins = registry.pin_directory(site.master().run_dir)
     return _measure(site, observer, lambda: remove_pins(pins))
 
 
-def removed_pin_root(site: Site, observer: Observer) -> Loss:
+def removed_pin_root(site: DeploymentSite, observer: Observer) -> Loss:
     """Only a rebuild can create this directory. The nodes of a site share it."""
-    pins = registry.pin_directory(site.master().daemon.run_dir)
+    pins = registry.pin_directory(site.master().run_dir)
     return _measure(site, observer, lambda: remove_pins(pins.parent))
 
 
-def inaccessible_pins(site: Site, observer: Observer) -> Loss:
-    pins = registry.pin_directory(site.master().daemon.run_dir)
+def inaccessible_pins(site: DeploymentSite, observer: Observer) -> Loss:
+    pins = registry.pin_directory(site.master().run_dir)
     return _measure(site, observer, lambda: pins.chmod(0), lambda: pins.chmod(0o700))
 
 
-def failing_rebuild(site: Site, observer: Observer) -> Loss:
-    pins = registry.pin_directory(site.master().daemon.run_dir)
+def failing_rebuild(site: DeploymentSite, observer: Observer) -> Loss:
+    pins = registry.pin_directory(site.master().run_dir)
 
     def is_replaced() -> bool:
         remove_pins(pins)
@@ -72,12 +72,14 @@ def failing_rebuild(site: Site, observer: Observer) -> Loss:
     return _measure(site, observer, lambda: wait_until(is_replaced, LIMIT_S, "the pin directory is replaced"), pins.unlink)
 
 
-def _stop_worker(site: Site, role: str) -> None:
-    (pid,) = (worker.pid for worker in site.master().daemon.snapshot().workers if worker.role == role)
+def _stop_worker(site: DeploymentSite, role: str) -> None:
+    (pid,) = (worker.pid for worker in site.master().snapshot().workers if worker.role == role)
     os.kill(pid, signal.SIGSTOP)
 
 
-def _measure(site: Site, observer: Observer, cause: Callable[[], object], undo: Callable[[], object] = lambda: None) -> Loss:
+def _measure(
+    site: DeploymentSite, observer: Observer, cause: Callable[[], object], undo: Callable[[], object] = lambda: None
+) -> Loss:
     observer.wait_for_session_age(SYNC_DELAY_S)
     earlier = len(observer.violations)
     with observer.step("the fault occurs", can_serve=False, observe_s=MEASURED_S):

@@ -12,7 +12,7 @@ from tests.deployments.clients import Client
 from tests.deployments.machine import Machine, mac_address
 from tests.deployments.protocols import Http
 from tests.deployments.servers import DualStackNginx
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 from tests.support.network import Network
 
 VLANS: Final = {"front": 10, "back": 20}
@@ -46,13 +46,13 @@ class BondedMachine(Machine):
         return {interface: self._network.port_of(self.host, interface) for interface in BOND_PORTS}
 
 
-def add_router_pair(site: Site) -> None:
+def add_router_pair(site: DeploymentSite) -> None:
     server = site.add_machine("web", BACK_VIP, back="10.0.0.1")
     server.configure(f"ip address add {BACK_6}:1/64 dev eth0; ip route add default via {BACK_6}:254")
     site.servers.append(DualStackNginx(server))
-    _add_trunk(site.network)
+    _add_trunk(site)
     for number in (1, 2):
-        machine = BondedMachine(site.network, f"lb{number}", {"front": site.address(number), "back": f"10.0.0.25{number}"})
+        machine = BondedMachine(site, f"lb{number}", {"front": site.address(number), "back": f"10.0.0.25{number}"})
         machine.configure(f"""
             sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
             ip address add {FRONT_6}:{number}/64 dev front
@@ -60,7 +60,7 @@ def add_router_pair(site: Site) -> None:
             ip route add default via {site.router.address} vrf blue
             ip route add default via {FRONT_6}:254 vrf blue
         """)
-        site.add_daemon(machine, _configuration(site, number))
+        site.install(machine, _configuration(site, number))
     site.router.configure(f"""
         sysctl -w net.ipv6.conf.all.forwarding=1
         ip address add {FRONT_6}:254/64 dev eth0
@@ -80,7 +80,7 @@ def _add_trunk(network: Network) -> None:
         network.switch.ip(f"link add {TRUNK}.{vlan} link {TRUNK} master {lan} up type vlan id {vlan}")
 
 
-def _configuration(site: Site, number: int) -> str:
+def _configuration(site: DeploymentSite, number: int) -> str:
     """An interface can have macvlans or ipvlans, but not both. keepalived 2.2.7 crashes if it reloads an ipvlan for IPv6."""
     instances = {
         "front4": ("front", "use_vmac", f"{site.vip}/24"),

@@ -22,7 +22,7 @@ from tests.deployments.observer import Observer
 from tests.deployments.options import OPTIONS, PORT_REUSE_S
 from tests.deployments.rules import Violation
 from tests.deployments.scenario import Scenario
-from tests.deployments.site import Node, Site
+from tests.deployments.site import DeploymentSite, MachineNode
 from tests.interop.firewalls import programs
 from tests.support.kernel import (
     CONTAINED,
@@ -34,8 +34,8 @@ from tests.support.kernel import (
     recent_kernel,
     run_with_ipvs,
 )
-from tests.support.network import Network
 
+SITE_DIRECTORY = Path("/run/site")
 KERNELS = {"6.1": installed_kernel, "6.12": debian_13_kernel, "recent": recent_kernel}
 
 
@@ -82,7 +82,7 @@ def _firewall_rules(scenario: Scenario) -> dict[str, dict[str, str]]:
     return by_option
 
 
-def _play(scenario: Scenario, site: Site, report: Report) -> None:
+def _play(scenario: Scenario, site: DeploymentSite, report: Report) -> None:
     DEPLOYMENTS[scenario.deployment].build(site)
     for name, option in (OPTIONS | BYSTANDERS).items():
         if scenario.has(name):
@@ -128,16 +128,16 @@ def _main(encoded: str, result_file: str) -> None:
         elif scenario.plane == "ipvs" and scenario.user_mode_kernel != "recent":  # that kernel has no iptables
             subprocess.run(["modprobe", "--all", *SOURCE_NAT_MODULES], timeout=LIMIT_S, check=True)
         os.chmod("/run", 0o755)  # script security rejects a directory that everyone can write
-        os.mkdir("/run/site")
-        tempfile.tempdir = "/run/site"
-        node_type = KeepalivedNode if scenario.keepalived else Node
+        SITE_DIRECTORY.mkdir(0o755)
+        tempfile.tempdir = str(SITE_DIRECTORY)
+        node_type = KeepalivedNode if scenario.keepalived else MachineNode
         try:
-            site = Site(Network(), scenario.plane, DEPLOYMENTS[scenario.deployment].vip, node_type)
+            site = DeploymentSite(SITE_DIRECTORY, scenario.plane, DEPLOYMENTS[scenario.deployment].vip, node_type)
             site.firewall_rules = firewall_rules
             _play(scenario, site, report)
         except Exception:
             report.error = traceback.format_exc()
-        report.logs = {log.parent.name: log.read_text(errors="replace") for log in sorted(Path("/run/site").glob("lb*/log"))}
+        report.logs = {log.parent.name: log.read_text(errors="replace") for log in sorted(SITE_DIRECTORY.glob("lb*/log"))}
         result.write(msgspec.json.encode(report))
     os._exit(0)  # without waiting for blocked clients
 

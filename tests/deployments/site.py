@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import itertools
 import re
-import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
@@ -17,8 +16,8 @@ from tests.deployments.machine import Machine
 from tests.deployments.protocols import Connection
 from tests.deployments.rules import Harm
 from tests.deployments.servers import Database, Server
-from tests.support.daemon import LIMIT_S, RELEVO, Daemon
-from tests.support.network import Network
+from tests.support.daemon import LIMIT_S
+from tests.support.site import Node, Site
 from tests.support.waiting import wait_until
 
 CLIENTS: Final = "198.51.100"
@@ -40,43 +39,32 @@ class Bystander(Protocol):
         """Return what has happened since the last call. It is called at the end of every step."""
 
 
-class Node:
-    """Relevo on a machine."""
+class MachineNode(Node):
+    """Relevo on a machine, which has a new network namespace after each boot. Each start writes ``text`` to the file."""
 
-    daemon_type = Daemon
-
-    def __init__(self, machine: Machine, text: str) -> None:
+    def __init__(self, machine: Machine, directory: Path, vip: str, text: str) -> None:
+        super().__init__(machine.host, directory, machine.address, vip)
+        self.name = machine.name
         self.machine = machine
         self.text = text
-        self.program: Sequence[str] = RELEVO
-        self._directory = Path(tempfile.mkdtemp(prefix=f"{machine.name}-"))
-        self._directory.chmod(0o755)
 
     def start(self) -> None:
-        self.daemon = self.daemon_type(self.machine.host, self._directory, self.program)
-        self.daemon.run_dir = self._directory / f"run-{self.machine.boots}"  # it also identifies the eBPF pins
-        self.daemon.file.write_text(self.text)
-        self.daemon.start()
-
-    def kill(self) -> None:
-        self.daemon.kill()
-
-    def command(self, *words: str) -> None:
-        done = self.daemon.command(*words)
-        assert done.returncode == 0, f"relevo {' '.join(words)} on {self.machine.name}: {done.stdout}{done.stderr}"
+        self.host = self.machine.host
+        self.run_dir = self.directory / f"run-{self.machine.boots}"  # it also identifies the eBPF pins
+        self.file.write_text(self.text)
+        super().start()
 
 
-class Site:
+class DeploymentSite(Site):
     """A deployment fills the lists. ``clients[0]``, ``sessions`` and ``servers`` belong to the service that the events change."""
 
-    def __init__(self, network: Network, plane: str, vip: str, node_type: type[Node] = Node) -> None:
-        self.network = network
+    nodes: list[MachineNode]
+
+    def __init__(self, directory: Path, plane: str, vip: str, node_type: type[MachineNode] = MachineNode) -> None:
+        super().__init__(directory, nodes=0, subnet=f"{vip.rpartition('.')[0]}.0/24", has_client=False)
         self.node_type = node_type
         self.plane = plane
         self.vip = vip
-        self.directory = Path(tempfile.mkdtemp())
-        self.directory.chmod(0o755)
-        self.nodes: list[Node] = []
         self.servers: list[Server] = []
         self.clients: list[Client] = []
         self.sessions: Sequence[SessionKind] = ()
@@ -95,31 +83,27 @@ class Site:
         """Whether the site uses one-arm NAT or a firewall mark, which the reset filter of ``ipvs`` covers only on request."""
         self.only_routes = False
         """Whether the nodes are routers, which have no state that a failover could lose."""
-        self.router = Machine(network, "router", {"front": self.address(254), "uplink": "203.0.113.1"})
+        self.router = Machine(self, "router", {"front": self.address(254), "uplink": "203.0.113.1"})
         self.router.configure(f"sysctl -w net.ipv4.ip_forward=1; ip route add {CLIENTS}.0/24 via 203.0.113.2")
-        self.remote = Machine(network, "clients", {"uplink": "203.0.113.2"})
+        self.remote = Machine(self, "clients", {"uplink": "203.0.113.2"})
         self.remote.configure(f"ip route add default via 203.0.113.1; ip route add local {CLIENTS}.0/24 dev lo")
 
-    def address(self, number: int) -> str:
-        """Return an address in the LAN of the VIP."""
-        return f"{self.vip.rpartition('.')[0]}.{number}"
-
     def add_machine(self, name: str, gateway: str = "", **addresses: str) -> Machine:
-        machine = Machine(self.network, name, addresses)
+        machine = Machine(self, name, addresses)
         machine.configure(f"ip route add default via {gateway or self.router.address}")
         return machine
 
-    def add_node(self, text: str, **addresses: str) -> Machine:
+    def add_balancer(self, text: str, **addresses: str) -> Machine:
         machine = self.add_machine(f"lb{len(self.nodes) + 1}", **addresses)
         machine.configure("sysctl -w net.ipv4.ip_forward=1")
         machine.configure("for name in all default eth0; do sysctl -w net.ipv4.conf.$name.send_redirects=0; done")
-        self.add_daemon(machine, text)
+        self.install(machine, text)
         return machine
 
-    def add_daemon(self, machine: Machine, text: str) -> None:
+    def install(self, machine: Machine, text: str) -> None:
         if "global_defs" not in text:
             text = f"global_defs {{\n}}\n{text}"
-        self.nodes.append(self.node_type(machine, text))
+        self.nodes.append(self.node_type(machine, self.directory / machine.name, self.vip, text))
 
     def add_remote_clients(self, name: str, protocol: type[Connection], port: int, address: str = "") -> None:
         addresses = itertools.cycle(f"{CLIENTS}.{number}" for number in range(10, 250))
@@ -188,19 +172,19 @@ class Site:
             node.machine.programs.append(node)
             node.start()
             if self.has("nopreempt"):  # the order of the starts decides the election
-                self.nodes[0].daemon.wait_for_state("MASTER")
+                self.nodes[0].wait_for_state("MASTER")
         self.wait_for_election()
 
     def master(self) -> Node:
-        (master,) = (node for node in self.nodes if node.daemon.state() == "MASTER")
+        (master,) = (node for node in self.nodes if node.state() == "MASTER")
         return master
 
     def wait_for_election(self) -> None:
         """Wait until all nodes run, and no preemption is pending."""
 
         def is_decided() -> bool:
-            assert all(node.daemon.is_running for node in self.nodes), "a daemon has exited"
-            states = [node.daemon.state() for node in self.nodes]
+            assert all(node.is_running for node in self.nodes), "a daemon has exited"
+            states = [node.state() for node in self.nodes]
             if self.has("nopreempt"):
                 states.sort(reverse=True)
             return states[0] == "MASTER" and set(states[1:]) == {"BACKUP"}
@@ -209,7 +193,7 @@ class Site:
 
     def on_all_nodes(self, *words: str) -> None:
         for node in reversed(self.nodes):
-            node.command(*words)
+            node.run(*words)
 
     @property
     def serving(self) -> Sequence[Server]:
@@ -230,7 +214,7 @@ class Site:
         """The servers whose connections end with a change of the master, according to the guide "Connection sync"."""
         if self.only_routes:
             return ()
-        if self.node_type is not Node:  # keepalived loses the newest connections even with sync
+        if self.node_type is not MachineNode:  # keepalived loses the newest connections even with sync
             return self.all_servers
         if self.has_source_nat or not self.has("lvs_sync_daemon"):
             return self.all_servers

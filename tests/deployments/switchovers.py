@@ -19,7 +19,7 @@ from tests.deployments.clients import Activity, Client, Session, SessionKind
 from tests.deployments.observer import NOTICE_LIMIT_S, Observer
 from tests.deployments.protocols import Sql
 from tests.deployments.servers import Database, Server
-from tests.deployments.site import CHECK_TIMERS, Site
+from tests.deployments.site import CHECK_TIMERS, DeploymentSite
 from tests.support.clients import repeating
 from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
@@ -35,7 +35,7 @@ SESSIONS: Final = 3 * [SessionKind("transaction", Activity.READS, Sql.begin), Se
 class StickyHaproxy(Server):
     """The stick table keeps all clients on one server while two pass. The timers are those of Relevo."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: DeploymentSite) -> None:
         self._site = site
         super().__init__(site.master().machine, 5433)
 
@@ -147,11 +147,11 @@ class Application:
         )
 
 
-def compared_switchovers(site: Site, observer: Observer) -> None:
+def compared_switchovers(site: DeploymentSite, observer: Observer) -> None:
     """The writer alternately becomes read-only, and loses its link to return as a second primary. It never closes a session."""
     observer.close_sessions()
     client = site.clients[0]
-    site.nodes.pop().daemon.stop()  # HAProxy has no peer either
+    site.nodes.pop().stop()  # HAProxy has no peer either
     site.delay_loop_s = 2
     site.set("virtual_server", "delay_loop", site.delay_loop_s)
     events.reload(site, observer)
@@ -169,7 +169,7 @@ def compared_switchovers(site: Site, observer: Observer) -> None:
     assert {write.value for write in relevo.writes} <= stored
 
 
-def _switch_over(site: Site, observer: Observer, applications: list[Application], *, crashes: bool) -> None:
+def _switch_over(site: DeploymentSite, observer: Observer, applications: list[Application], *, crashes: bool) -> None:
     former, successor = site.writer, events.replica_of(site)
     for each in applications:
         wait_until(partial(each.writes_to, former), LIMIT_S, f"{each.client.name} uses the writer")
@@ -177,7 +177,7 @@ def _switch_over(site: Site, observer: Observer, applications: list[Application]
     console = Console(former)
     port = former.machine.ports()["back"]
     if crashes:
-        site.network.switch.ip(f"link set {port} nomaster")
+        site.switch.ip(f"link set {port} nomaster")
     else:
         console.run("ALTER SYSTEM SET default_transaction_read_only = on")
         console.run("SELECT pg_reload_conf()")
@@ -204,7 +204,7 @@ def _switch_over(site: Site, observer: Observer, applications: list[Application]
         each.record_switchover(former, left_at[each], crashes=crashes)
     if crashes:
         with observer.step("the former writer returns as a primary", observe_s=TWO_PRIMARIES_S):
-            site.network.switch.ip(f"link set {port} master back")
+            site.switch.ip(f"link set {port} master back")
         for each in applications:
             with each.client.send_syn() as sock:
                 assert Sql(sock).server == successor.address, f"{each.client.name} uses the former writer"

@@ -12,21 +12,21 @@ from tests.deployments.observer import NOTICE_LIMIT_S, POLL_S
 from tests.deployments.protocols import Http
 from tests.deployments.rules import Harm
 from tests.deployments.servers import Server
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 from tests.support.waiting import wait_until
 
 ATTEMPTS: Final = 30
 """The connections among which one must reach the server. Other clients advance the round robin too."""
 
 
-def closing_server(site: Site) -> None:
+def closing_server(site: DeploymentSite) -> None:
     site.bystanders += (ClosingServer(site, server) for server in site.servers)
 
 
 class ClosingServer:
     """Each server is examined in every role of its node, because the roles change."""
 
-    def __init__(self, site: Site, server: Server) -> None:
+    def __init__(self, site: DeploymentSite, server: Server) -> None:
         self.name = f"the server on {server.machine.name}"
         self._site = site
         self._server = server

@@ -18,7 +18,7 @@ from tests.deployments.observer import RESUME_LIMIT_S
 from tests.deployments.protocols import TIMEOUT_S, Connection, Http
 from tests.deployments.rules import Disturbance, Harm
 from tests.deployments.servers import LISTEN, Nginx, Server
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 
 OTHER_PORT: Final = 22
 SPURIOUS_RETRANSMISSIONS: Final = 1
@@ -27,11 +27,11 @@ TCP_INFO: Final = struct.Struct("100xI")
 """The beginning of ``struct tcp_info``, up to ``tcpi_total_retrans``."""
 
 
-def direct_connections(site: Site) -> None:
+def direct_connections(site: DeploymentSite) -> None:
     """Route a host to two ports of a server through each node's own address and, if it is the servers' gateway, the VIP."""
     served = site.servers[-1]
     other = Nginx(served.machine, OTHER_PORT)
-    gateways: dict[str, Machine | None] = {node.machine.address: node.machine for node in site.nodes}
+    gateways: dict[str, Machine | None] = {node.address: node.machine for node in site.nodes}
     if f"default via {site.vip} " in served.machine.shell("ip route"):
         gateways[site.vip] = None
     for number, (gateway, node) in enumerate(gateways.items(), 60):

@@ -13,21 +13,21 @@ from tests.deployments.machine import Machine
 from tests.deployments.protocols import Http
 from tests.deployments.rules import Disturbance, Harm
 from tests.deployments.servers import Nginx
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 
 PORT: Final = 7000
 
 
-def foreign_service(site: Site) -> None:
+def foreign_service(site: DeploymentSite) -> None:
     """The service uses NAT on the node's own address. Each node has its own two clients, so that the replies pass through it."""
     servers = [Nginx(site.add_machine(f"tenant{number}", front=site.address(number))) for number in (70, 71, 72)]
     for index, node in enumerate(site.nodes):
         clients = []
         for number in (73 + 2 * index, 74 + 2 * index):
             host = site.add_machine(f"customer{number}", front=site.address(number))
-            clients.append(Client(host.name, host, Http, (node.machine.address, PORT)))
+            clients.append(Client(host.name, host, Http, (node.address, PORT)))
             for server in servers:
-                server.machine.configure(f"ip route add {host.address} via {node.machine.address}")
+                server.machine.configure(f"ip route add {host.address} via {node.address}")
         site.bystanders.append(ForeignService(node.machine, servers, clients))
 
 

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 from relevo.planes.ebpf import syscall
 from tests.deployments.machine import Machine
 from tests.deployments.rules import Harm
-from tests.deployments.site import Site
+from tests.deployments.site import DeploymentSite
 
 INTERFACE: Final = "eth0"
 POLICER: Final = "protocol ip priority 1 u32 match u32 0 0 action police rate 1gbit burst 1m drop"
@@ -168,21 +168,21 @@ class TcUser:
         return [hook for hook, count in self._counts.items() if count <= earlier.get(hook, 0)]
 
 
-def _add_users(site: Site, form: str) -> None:
+def _add_users(site: DeploymentSite, form: str) -> None:
     site.bystanders += (TcUser(node.machine, form) for node in site.nodes)
 
 
-def tc_ingress(site: Site) -> None:
+def tc_ingress(site: DeploymentSite) -> None:
     _add_users(site, "ingress")
 
 
-def tc_policer(site: Site) -> None:
+def tc_policer(site: DeploymentSite) -> None:
     _add_users(site, "policer")
 
 
-def tc_clsact(site: Site) -> None:
+def tc_clsact(site: DeploymentSite) -> None:
     _add_users(site, "clsact")
 
 
-def tc_tcx(site: Site) -> None:
+def tc_tcx(site: DeploymentSite) -> None:
     _add_users(site, "tcx")

@@ -18,9 +18,10 @@ from relevo.lab.namespaces import mount_private_bpffs
 from tests.deployments.node_faults.judge import Problem, Record, Verdict
 from tests.deployments.node_faults.scenario import BANNED, CLIENTS, INSIDE, NODE, OUTSIDE, ROUTER, WEB_PORT, Scenario
 from tests.deployments.rules import PARTIAL_LIMIT_S, STATUS_LIMIT_S, Attempt
-from tests.support.daemon import RELEVO, Daemon
-from tests.support.network import NO_ARP_FOR_LOOPBACK, Network
+from tests.support.daemon import RELEVO
+from tests.support.network import NO_ARP_FOR_LOOPBACK
 from tests.support.processes import process_tree
+from tests.support.site import Site
 from tests.support.waiting import async_wait_until
 
 CLIENT_INTERVAL_S, HEALTH_INTERVAL_S = 0.25, 0.5
@@ -36,34 +37,34 @@ def run(scenario: Scenario, relevo: Sequence[str] = RELEVO) -> Record:
     """Run a scenario. Call it in a new process, because that process gets its own BPF file system."""
 
     async def run_site() -> Record:
-        with contextlib.ExitStack() as stack:
-            return await _Site(scenario, relevo, stack).run()
+        with tempfile.TemporaryDirectory(prefix="relevo-outage-") as directory, _FaultSite(Path(directory), scenario) as site:
+            return await site.run(relevo)
 
     mount_private_bpffs()
     return asyncio.run(run_site())
 
 
-class _Site:
-    def __init__(self, scenario: Scenario, relevo: Sequence[str], stack: contextlib.ExitStack) -> None:
-        self._scenario, self._relevo, self._stack = scenario, relevo, stack
+class _FaultSite(Site):
+    def __init__(self, directory: Path, scenario: Scenario) -> None:
+        super().__init__(directory, nodes=0, has_client=False)
+        self._scenario = scenario
         self._loop, self._record, self._started = asyncio.get_running_loop(), Record(), time.monotonic()
-        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-outage-")))
-        self._network = stack.enter_context(Network())
-        self._hosts = self._network.hosts
         self._family = socket.AF_INET if scenario.version == 4 else socket.AF_INET6
         self._tasks: set[asyncio.Task[None]] = set()
-        stack.callback(lambda: [task.cancel() for task in self._tasks])
+        self.callback(lambda: [task.cancel() for task in self._tasks])
 
     @property
     def now(self) -> float:
         return time.monotonic() - self._started
 
-    async def run(self) -> Record:
+    async def run(self, relevo: Sequence[str]) -> Record:
         scenario, record = self._scenario, self._record
         await self._build()
         if scenario.from_start:
             await self._run_fault(scenario.fault.apply)
-        self._start_daemon()
+        self._daemon = self.add_daemon(self.hosts["node"], scenario.address(INSIDE, NODE), relevo)
+        self._daemon.file.write_text(scenario.configuration())
+        self._daemon.start()
         self._in_background(self._poll_health())
         await self._wait_until(lambda: any(verdict.has_started for verdict in record.verdicts), "the daemon has started")
         self._in_background(self._run_clients())
@@ -90,8 +91,8 @@ class _Site:
         servers = {number: vip for vip, pool in scenario.services.items() for number in pool}
         hosts = {"node": NODE, "router": ROUTER} | {f"server{number}": number for number in servers}
         for host in hosts:
-            self._network.connect(self._network.add_host(host, SYSCTLS), "lan", interface="inside")
-        self._hosts["node"].ip(f"link add outside type veth peer outside netns {self._hosts['router'].path}")
+            self.connect(self.add_host(host, SYSCTLS), "lan", interface="inside")
+        self.hosts["node"].ip(f"link add outside type veth peer outside netns {self.hosts['router'].path}")
         for host, number in hosts.items():
             values = scenario.addresses(host)
             lines = []
@@ -103,30 +104,25 @@ class _Site:
                 lines.append(f"route add default via {values['gateway']}")
             if number in servers and scenario.method == "DR":
                 lines.append(f"address add {servers[number]} dev lo")
-            self._hosts[host].ip(*lines)
+            self.hosts[host].ip(*lines)
             if number in servers:
-                with self._hosts[host].inside():
+                with self.hosts[host].inside():
                     listener = socket.create_server(("", 80), family=self._family)
-                self._stack.callback((await asyncio.start_server(self._serve, sock=listener)).close)
+                self.callback((await asyncio.start_server(self._serve, sock=listener)).close)
         await self._shell("node", f"echo 1 >/proc/sys/net/{values['forwarding']}")
 
     async def _shell(self, host: str, command: str) -> None:
-        await asyncio.to_thread(self._hosts[host].shell, command)
+        await asyncio.to_thread(self.hosts[host].shell, command)
 
     async def _run_fault(self, command: str) -> None:
         scenario, host = self._scenario, self._scenario.fault.host
         for number in scenario.affected if scenario.is_per_server else (0,):
             values = scenario.addresses(host, number) | ({"worker": self._choose_worker()} if "{worker}" in command else {})
             if host == "switch":
-                values["port"] = self._network.port_of(self._hosts[f"server{number}"], "inside")
+                values["port"] = self.port_of(self.hosts[f"server{number}"], "inside")
             await self._shell(f"server{number}" if host == "server" else host, command.format_map(values))
 
     # -- daemon ------------------------------------------------------------------------------------------------
-
-    def _start_daemon(self) -> None:
-        self._daemon = Daemon(self._hosts["node"], self._directory, self._relevo)
-        self._daemon.file.write_text(self._scenario.configuration())
-        self._daemon.start()
 
     def _choose_worker(self) -> int:
         workers = {Path(f"/proc/{pid}/comm").read_text().strip(): pid for pid in process_tree(self._daemon.process.pid)[1:]}
@@ -166,7 +162,7 @@ class _Site:
             self._record.attempts.append(Attempt(started_at, vip, len(response) == self._scenario.response_bytes))
 
     async def _request(self, host: str, family: int, source: str, destination: tuple[str, int], request: bytes) -> bytes:
-        with self._hosts[host].socket(family) as connection:
+        with self.hosts[host].socket(family) as connection:
             connection.setblocking(False)
             connection.bind((source, 0))
             async with asyncio.timeout(CLIENT_TIMEOUT_S):

@@ -59,7 +59,7 @@ def configuration_text(services: list[Service] = SERVICES) -> str:
     return "".join(blocks)
 
 
-class Site(Network):
+class IpvsNetwork(Network):
     """The clients and the DR and TUN server are at eth0 of the node, and the NAT server is at eth1."""
 
     def __init__(self) -> None:
@@ -139,7 +139,7 @@ def _accept(listener: socket.socket, client_port: int) -> socket.socket:
 def compare_all(rulesets: Mapping[str, Mapping[str, str]]) -> dict[str, dict[str, str]]:
     """Each ruleset must replace the previous one. The names of the results end with the value of the sysctl ``conntrack``."""
     results = {}
-    with Site() as site:
+    with IpvsNetwork() as site:
         for name, by_loader in rulesets.items():
             for loader, text in by_loader.items():
                 site.node.run(*loader.split(), stdin=text)
