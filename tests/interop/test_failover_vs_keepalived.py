@@ -17,7 +17,7 @@ from tests.interop.failover_differential.real_cluster import Edge, Record
 from tests.interop.failover_differential.real_pair import Outcome
 from tests.interop.failover_differential.run_seeds import Trial, describe_simulations, run_trials, trial_of, usage_of
 from tests.interop.failover_differential.side_by_side import compare_outcomes, compare_scenarios
-from tests.interop.failover_differential.switch import TUN
+from tests.interop.tap_site import TUN
 from tests.scale import seeds, sized
 from tests.sim.random_clusters import random_cluster
 

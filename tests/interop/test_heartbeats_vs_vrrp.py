@@ -7,8 +7,8 @@ import os
 import pytest
 
 from tests.difference_usage import DifferenceUsage
-from tests.interop.failover_differential.switch import TUN
 from tests.interop.heartbeat_differential.run_seeds import Trial, run_trials
+from tests.interop.tap_site import TUN
 from tests.scale import seeds
 from tests.support.heartbeat_trade_offs.rules import TradeOff
 

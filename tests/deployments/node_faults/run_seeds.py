@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from multiprocessing import get_context
 from typing import Final, NamedTuple
@@ -10,9 +9,9 @@ from typing import Final, NamedTuple
 from tests.deployments.node_faults.judge import Judgement, Record, judge
 from tests.deployments.node_faults.scenario import Scenario
 from tests.deployments.node_faults.site import RELEVO, run
+from tests.interop.parallel import staggered
 
 STAGGER_S: Final = 3.0
-"""Delay between the first trials, because starting the daemon is the CPU-intensive phase."""
 
 
 class Trial(NamedTuple):
@@ -26,10 +25,7 @@ class Trial(NamedTuple):
 
 def run_trials(scenarios: Iterable[Scenario], relevo: Sequence[str] = RELEVO, parallel: int = 6) -> Iterator[Trial]:
     with get_context("fork").Pool(parallel, maxtasksperchild=1) as pool:
-        pending = []
-        for scenario in scenarios:
-            time.sleep(STAGGER_S * (0 < len(pending) < parallel))
-            pending.append((scenario, pool.apply_async(run, (scenario, relevo))))
+        pending = [(each, pool.apply_async(run, (each, relevo))) for each in staggered(scenarios, parallel, STAGGER_S)]
         for scenario, result in pending:
             record = result.get()
             yield Trial(scenario, record, judge(scenario, record))

@@ -6,14 +6,12 @@ This provides delay, jitter (which reorders frames), duplication and loss withou
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import heapq
 import json
 import os
 import random
 import select
 import socket
-import struct
 import time
 from dataclasses import asdict, dataclass
 
@@ -21,9 +19,8 @@ from relevo.host import libc
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.lab.topology import Host, Topology
+from tests.interop.tap_site import open_tap, set_tap_carrier
 
-TUNSETIFF, TUNSETCARRIER = 0x400454CA, 0x400454E2
-IFF_TAP, IFF_NO_PI = 0x0002, 0x1000
 READ_SIZE = 2048
 MAX_FRAMES = 5_000
 """Maximum number of frames in flight. Further frames are dropped, as by a full queue."""
@@ -46,13 +43,6 @@ class Quality:
 
 
 GOOD = Quality()
-
-
-def tap(name: str) -> int:
-    """Create a TAP device in this thread's network namespace. It exists until the descriptor is closed."""
-    descriptor = os.open("/dev/net/tun", os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
-    fcntl.ioctl(descriptor, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TAP | IFF_NO_PI))
-    return descriptor
 
 
 def is_advert_or_sync(frame: bytes) -> bool:
@@ -93,11 +83,11 @@ class LossyNamespaces(NamespaceBackend):
             return
         port = f"p{number}"
         with self._namespaces.inside("lan"), netlink() as ip:
-            switch = tap(port)
+            switch = open_tap(port)
             ip.link("set", index=index_of(ip, port), master=index_of(ip, "br0"))
             bring_up(ip, port)
         with self._namespaces.inside(host.name), netlink() as ip:
-            machine = tap(host.interface)
+            machine = open_tap(host.interface)
             bring_up(ip, "lo")
             ip.addr("add", index=index_of(ip, host.interface), address=host.address, prefixlen=topology.lan.prefixlen)
             bring_up(ip, host.interface)
@@ -113,7 +103,7 @@ class LossyNamespaces(NamespaceBackend):
             super().set_link(host, connected)
             return
         for end in self._ends[host.name]:
-            fcntl.ioctl(end, TUNSETCARRIER, struct.pack("i", connected))
+            set_tap_carrier(end, connected)
 
     def _await_carrier(self, host: Host) -> None:
         if host.name not in self._ends:  # a TAP device has a carrier immediately

@@ -9,8 +9,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -27,16 +25,15 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.config import compile_text
 from relevo.errors import ControlError
-from relevo.host.network.addresses import AddressTable
-from relevo.lab.namespaces import NetworkNamespaces
 from relevo.sim.cluster import build_cluster
 from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
 from relevo.sim.invariants import limits_of
 from relevo.wire import arp, ndp
-from tests.conftest import program
+from tests.interop.either_daemon import vrrp_pid
 from tests.interop.failover_differential.switch import VRRP, Port, Switch
+from tests.interop.tap_site import TIMEOUT_S, TapSite, set_tap_carrier
 from tests.sim.random_clusters import random_files
-from tests.support.waiting import async_wait_until
+from tests.support.daemon import RELEVO
 
 T = TypeVar("T")
 
@@ -48,18 +45,12 @@ MAX_DELAY_S = TOLERANCE_S - 2 * PING_S
 MAX_RUNS = 4
 LOSS_WINDOW_S = 0.03
 """A link that loses an advert drops all output for this long, because the simulator cannot drop a given single packet."""
-TIMEOUT_S = 60.0
 NICENESS = -10
 """Niceness of a daemon that has started, so that other tests do not delay its signal handling, trackers and notify scripts."""
 REAL_TIME = (os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
 CONCURRENT_PIDS = 100
 """The greatest distance between the process IDs of concurrent scripts. A greater one means that the IDs have wrapped around."""
 CLIENT, FOREIGN_MAC = "client", bytes.fromhex("020000000099")
-DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "TERM")
-"""Command prefix that terminates a daemon when the test process dies."""
-ADDRESS_GROUPS = 0x10 | 0x100
-"""RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR."""
-SYSCTLS = {"ipv4/conf/all/rp_filter": 0, "ipv4/conf/default/rp_filter": 0, "ipv6/conf/default/accept_dad": 0}
 
 
 @dataclass(frozen=True)
@@ -89,7 +80,7 @@ class Record:
 def run(seed: int, events: Sequence[Event], keepalived: str = "") -> Record:
     """Run the cluster of a seed with Relevo, or with the given ``keepalived``. This process acts as the switch."""
 
-    return run_in_real_time(lambda stack: RealCluster(partial(random_files, seed), seed, keepalived, stack).run_events(events))
+    return run_in_real_time(lambda stack: FaultEventSite(partial(random_files, seed), seed, keepalived, stack).run_events(events))
 
 
 def run_in_real_time(scenario: Callable[[contextlib.ExitStack], Awaitable[T]]) -> T:
@@ -125,32 +116,30 @@ def run_in_real_time(scenario: Callable[[contextlib.ExitStack], Awaitable[T]]) -
     raise AssertionError(f"this host is too busy to time a takeover: it delayed the switch by {delays_s} s")
 
 
-class RealCluster:
+class FaultEventSite(TapSite):
     """``files_in`` returns the configuration of each node, given the directory for the files that it tracks."""
 
-    relevo: Sequence[str] = (sys.executable, "-m", "relevo")
+    poll_interval_s = 0.003
+    relevo: Sequence[str] = RELEVO
     after_notifying = ""
     """Shell commands that each notify script runs after it has reported its state."""
 
     def __init__(
         self, files_in: Callable[[str], dict[str, str]], seed: int, keepalived: str, stack: contextlib.ExitStack
     ) -> None:
-        self._keepalived, self._stack = keepalived, stack
-        self._loop, self._rng, self._record = asyncio.get_running_loop(), Random(seed), Record()
-        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-cluster-")))
-        self._files = files_in(str(self._directory))
+        super().__init__(stack)
+        self._keepalived, self._rng, self._record = keepalived, Random(seed), Record()
+        self._files = files_in(str(self.directory))
         self._cluster = build_cluster({node: compile_text(text, node).configuration for node, text in self._files.items()})
-        self._namespaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
         segments = {link.segment for node in self._cluster.nodes.values() for link in node.interfaces.values()}
-        self._switches = {segment: stack.enter_context(contextlib.closing(Switch())) for segment in segments}
-        self._ports: dict[str, dict[str, Port]] = {}
-        self._tables: dict[str, AddressTable] = {}
+        self._switches = {segment: self.enter_context(contextlib.closing(Switch())) for segment in segments}
+        self._taps: dict[str, dict[str, Port]] = {}
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
         self._notified_at: dict[str, float] = {}  # time of each node's last notify script
         self._opened_at: dict[str, float] = {}  # when each node's last daemon opened its socket
         self._script_pids: dict[tuple[str, str], list[int]] = defaultdict(list)
         self._started = time.monotonic()
-        stack.callback(lambda: [self._kill(node) for node in list(self._daemons)])
+        self.callback(lambda: [self._kill(node) for node in list(self._daemons)])
 
     @property
     def now(self) -> float:
@@ -181,15 +170,15 @@ class RealCluster:
     async def _build_nodes(self) -> None:
         for node, declared in self._cluster.nodes.items():
             await self._build(node, {link: (port.segment, port.addresses) for link, port in declared.interfaces.items()})
+            self.add_daemon(
+                self.hosts[node], "", (self._keepalived, "--vrrp", "--log-detail") if self._keepalived else self.relevo
+            )
             self._watch(node)
 
     async def _build(self, node: str, links: dict[str, tuple[str, Sequence[tuple[str, int]]]]) -> None:
-        self._namespaces.create(node)
-        with self._namespaces.inside(node):
-            for name, value in SYSCTLS.items():
-                Path("/proc/sys/net", name).write_text(str(value))
-            self._ports[node] = {link: self._switches[segment].plug(link) for link, (segment, _) in links.items()}
-        lines = ["link set lo up"]
+        with self.add_host(node).inside():
+            self._taps[node] = {link: self._switches[segment].plug(link) for link, (segment, _) in links.items()}
+        lines = []
         for link, (_, addresses) in links.items():
             lines += [f"link set {link} addrgenmode none", f"link set {link} up"]
             # Without nodad, an IPv6 address is tentative for a moment, and a socket that connects then gets the source ::1.
@@ -206,12 +195,12 @@ class RealCluster:
         clients = []
         for router in self._cluster.routers:
             family, protocol = (socket.AF_INET6, 58) if ":" in router.address else (socket.AF_INET, 1)
-            with self._namespaces.inside(CLIENT):
-                clients.append(client := self._stack.enter_context(socket.socket(family, socket.SOCK_RAW, protocol)))
+            with self.inside(CLIENT):
+                clients.append(client := self.enter_context(socket.socket(family, socket.SOCK_RAW, protocol)))
             client.setblocking(False)
             client.connect((router.address, 0))
             self._when_readable(client.fileno(), partial(self._receive_reply, client, router.address))
-        self._stack.callback(asyncio.create_task(self._ping(clients)).cancel)
+        self.callback(asyncio.create_task(self._ping(clients)).cancel)
 
     async def _ping(self, clients: list[socket.socket]) -> None:
         requests = {socket.AF_INET: b"\x08\0\xf7\xff\0\0\0\0", socket.AF_INET6: b"\x80\0\0\0\0\0\0\0"}
@@ -228,94 +217,65 @@ class RealCluster:
                 self._record.replies[address].append(self.now)
 
     def _watch(self, node: str) -> None:
-        with self._namespaces.inside(node):
-            self._tables[node] = self._stack.enter_context(contextlib.closing(AddressTable()))
-            netlink_socket = self._stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE))
-        netlink_socket.bind((0, ADDRESS_GROUPS))
-        self._when_readable(netlink_socket.fileno(), partial(self._record_vips, node, netlink_socket))
-        fifo, script = self._directory / f"{node}.pipe", self._directory / f"{node}.sh"
-        os.mkfifo(fifo)
-        self._stack.callback(os.close, descriptor := os.open(fifo, os.O_RDWR | os.O_CLOEXEC))
-        self._when_readable(descriptor, partial(self._read_notifications, node, descriptor))
+        self._watch_addresses(node, partial(self._record_vips, node))
+        fifo, script = self.directory / f"{node}.pipe", self.directory / f"{node}.sh"
+        self._watch_fifo(fifo, partial(self._record_notifications, node))
         script.write_text(f'#!/bin/sh\necho "$2 $3 $$" >{fifo}\n{self.after_notifying}\n')
         script.chmod(0o755)
 
-    def _record_vips(self, node: str, netlink_socket: socket.socket) -> None:
-        netlink_socket.recv(4096)
-        present = {observed.set.address for observed in self._tables[node].addresses({})}
+    def _record_vips(self, node: str, present: set[str]) -> None:
         for router in self._cluster.routers:
             changes = self._record.holds[node, router.address]
             if (router.address in present) != len(changes) % 2:
                 changes.append(self.now)
 
-    def _read_notifications(self, node: str, descriptor: int) -> None:
+    def _record_notifications(self, node: str, text: str) -> None:
         self._notified_at[node] = self.now
-        for name, state, pid in map(str.split, os.read(descriptor, 4096).decode().splitlines()):
+        for name, state, pid in map(str.split, text.splitlines()):
             pids = self._script_pids[node, name]
             # keepalived runs scripts concurrently, so only their process IDs show the order in which it started them.
             overtaken = sum(0 < other - int(pid) < CONCURRENT_PIDS for other in pids[-3:]) if self._keepalived else 0
             self._record.scripts[node, name].insert(len(pids) - overtaken, (self.now, state))
             pids.append(int(pid))
 
-    def _when_readable(self, descriptor: int, read: Callable[[], None]) -> None:
-        self._loop.add_reader(descriptor, read)
-        self._stack.callback(self._loop.remove_reader, descriptor)
-
-    async def _ip(self, node: str, *lines: str) -> bool:
-        """Run commands of ip(8) on a node; return whether all have succeeded."""
-        with self._namespaces.inside(node):
-            ip = subprocess.Popen([program("ip"), "-force", "-batch", "-"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
-        with ip.stdin:
-            ip.stdin.write("\n".join((*lines, "")).encode())
-        await self._wait_until(node, lambda: ip.poll() is not None)
-        return ip.returncode == 0
-
-    async def _wait_until(self, node: str, is_done: Callable[[], bool]) -> None:
-        await async_wait_until(is_done, TIMEOUT_S, partial(self._log, node), interval_s=0.003)
-
     # -- daemons -----------------------------------------------------------------------------------------------
 
-    def _write_file(self, node: str, priority: int = 0) -> str:
-        text = re.sub(r"(?m)^vrrp_(instance|sync_group) .*", rf"\g<0>\n    notify {self._directory}/{node}.sh", self._files[node])
-        path = self._directory / f"{node}.conf"
-        path.write_text(re.sub(r" priority (?!255)\d+", f" priority {priority}", text) if priority else text)
-        return str(path)
+    def _write_file(self, node: str, priority: int = 0) -> None:
+        text = re.sub(r"(?m)^vrrp_(instance|sync_group) .*", rf"\g<0>\n    notify {self.directory}/{node}.sh", self._files[node])
+        self.node(node).file.write_text(re.sub(r" priority (?!255)\d+", f" priority {priority}", text) if priority else text)
 
     async def _start(self, node: str) -> float:
         """Start a daemon and wait for its first script; return when it opened its socket. Instances start between the two."""
         if node in self._daemons:
-            await self._wait_until(node, lambda: self._daemons[node].poll() is not None)
+            await self._wait_until(lambda: self._daemons[node].poll() is not None)
             await asyncio.sleep(0.1)  # let its stop scripts finish
-        own, spawned_at = f"{self._directory}/{node}", self.now
-        argv = [*self.relevo, "run", "--run-dir", f"{own}.run", "--state-dir", f"{own}.state"]
-        if self._keepalived:  # a killed keepalived leaves its PID files behind and does not start while they exist
-            argv = [self._keepalived, "-n", "-D", "-P", "-G", "-p", f"{own}.{spawned_at}.pid", "-r", f"{own}.{spawned_at}.vrrp"]
-        with self._namespaces.inside(node), open(f"{own}.log", "ab") as log:
-            argv += ["-l", "-f", self._write_file(node)]
-            self._daemons[node] = subprocess.Popen([*DIE_WITH_PARENT, *argv], stdout=log, stderr=log, start_new_session=True)
+        daemon, spawned_at = self.node(node), self.now
+        self._write_file(node)
+        daemon.start()
+        self._daemons[node] = daemon.process
         tables = [Path(f"/proc/{self._daemons[node].pid}/net/{name}") for name in ("raw", "raw6")]
 
         def has_notified() -> bool:
             return self._notified_at.get(node, 0.0) > spawned_at
 
         # An instance in FAULT may have no socket.
-        await self._wait_until(node, lambda: has_notified() or any(f":{VRRP:04X} " in table.read_text() for table in tables))
+        await self._wait_until(lambda: has_notified() or any(f":{VRRP:04X} " in table.read_text() for table in tables))
         self._opened_at[node] = self.now
         with contextlib.suppress(PermissionError):
             os.setpriority(os.PRIO_PGRP, self._daemons[node].pid, NICENESS)
             if (session := Path(f"/proc/{self._daemons[node].pid}/autogroup")).exists():  # sched(7): it has its own niceness
                 session.write_text(str(NICENESS))
             if self._keepalived:  # Relevo does this by default
-                os.sched_setscheduler(int(Path(f"{own}.{spawned_at}.vrrp").read_text()), *REAL_TIME)
-        await self._wait_until(node, has_notified)
+                os.sched_setscheduler(vrrp_pid(daemon), *REAL_TIME)
+        await self._wait_until(has_notified)
         return self._opened_at[node]
 
     async def _reload(self, node: str, priority: int = 0) -> None:
         line = ": Reloading\n" if self._keepalived else "Reloaded the configuration"
-        before = self._log(node).count(line)
+        before = self.node(node).log().count(line)
         self._write_file(node, priority)
         self._daemons[node].send_signal(signal.SIGHUP)
-        await self._wait_until(node, lambda: self._log(node).count(line) > before)
+        await self._wait_until(lambda: self.node(node).log().count(line) > before)
 
     def _kill(self, node: str) -> None:
         daemon = self._daemons.pop(node)
@@ -323,9 +283,6 @@ class RealCluster:
             os.killpg(daemon.pid, signal.SIGSTOP)  # stop all first, so that no process reacts to the death of another
             os.killpg(daemon.pid, signal.SIGKILL)
         self._loop.run_in_executor(None, daemon.wait)
-
-    def _log(self, node: str) -> str:
-        return log.read_text(errors="replace") if (log := self._directory / f"{node}.log").exists() else ""
 
     # -- events ------------------------------------------------------------------------------------------------
 
@@ -336,13 +293,13 @@ class RealCluster:
             earliest = await self._start(event.node)
         latest = self.now
         if event.fault is Fault.EDIT:  # a master advertises its new priority well before the daemon reports the reload
-            changes = (port.priority_changed_at - self._started for port in self._ports[event.node].values())
+            changes = (port.priority_changed_at - self._started for port in self._taps[event.node].values())
             latest = min((at for at in changes if at > earliest), default=latest)
         if event.fault is not Fault.LOSS:
             self._record.edges.append(Edge(event, begins, earliest, latest))
 
     async def _apply_fault(self, event: Event, begins: bool) -> None:
-        ports = self._ports[event.node]
+        ports = self._taps[event.node]
         for port in (ports[event.subject],) if event.subject in ports else ports.values():
             port.faults.pop(event.fault, None)
             port.faults |= {event.fault: event.amount} if begins else {}
@@ -353,7 +310,7 @@ class RealCluster:
         match event.fault, begins:
             case Fault.CRASH, True:
                 self._kill(node)
-                self._remove(node, *(router.address for router in self._cluster.routers))
+                self._remove_addresses(node, *(router.address for router in self._cluster.routers))
                 instances = self._cluster.nodes[node].configuration.vrrp_instances
                 await self._ip(node, *(f"link del {link.name}" for instance in instances for link in instance.virtual_links))
             case Fault.KILL, True:
@@ -374,12 +331,12 @@ class RealCluster:
                     )
 
     async def _on_host(self, event: Event, begins: bool) -> None:
-        node, ports = event.node, self._ports[event.node]
+        node, ports = event.node, self._taps[event.node]
         match event.fault, begins:
             case Fault.CHECK_FAILS, _:
-                (self._directory / f"{node}.check").write_text(f"{begins:d}\n")
+                (self.directory / f"{node}.check").write_text(f"{begins:d}\n")
             case Fault.ADDRESS_REMOVED, True:
-                self._remove(node, event.subject)
+                self._remove_addresses(node, event.subject)
             case Fault.ADDRESS_CLAIMED, True:
                 announcement = ndp.neighbour_advertisement if ":" in event.subject else arp.gratuitous_arp
                 segment = next(router.segment for router in self._cluster.routers if router.address == event.subject)
@@ -390,23 +347,17 @@ class RealCluster:
                 ports[event.subject].before_advert = partial(self._maybe_drop_advert, event) if begins else lambda: None
 
     async def _match_carriers(self, node: str) -> None:
-        for link, port in self._ports[node].items():
+        for link, port in self._taps[node].items():
             if Fault.PAUSE not in port.faults:  # the kernel of a paused host does not see carrier changes
-                port.set_carrier(Fault.LINK_DOWN not in port.faults)
+                set_tap_carrier(port.descriptor, Fault.LINK_DOWN not in port.faults)
                 await self._ip(node, f"link show {link}")  # otherwise the kernel may report the change a second later
-
-    def _remove(self, node: str, *addresses: str) -> None:
-        table = self._tables[node]
-        for observed in table.addresses({}):
-            if observed.set.address in addresses:
-                table.remove(observed.set)
 
     def _planned_failover(self, node: str, request: schema.Failover) -> None:
         with contextlib.suppress(ControlError):  # the node is not master
-            send_request(self._directory / f"{node}.run", request, TIMEOUT_S)
+            send_request(self.node(node).run_dir, request, TIMEOUT_S)
 
     def _maybe_drop_advert(self, loss: Event) -> None:
-        port = self._ports[loss.node][loss.subject]
+        port = self._taps[loss.node][loss.subject]
         if Fault.CUT_OUT not in port.faults and self._rng.random() < loss.amount:
             port.faults[Fault.CUT_OUT] = 0.0
             self._loop.call_later(LOSS_WINDOW_S, port.faults.pop, Fault.CUT_OUT, None)

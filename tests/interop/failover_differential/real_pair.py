@@ -10,15 +10,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise, product
-from pathlib import Path
 
 from relevo.api import schema
-from relevo.api.client import send_request
 from relevo.sim.fault_events import Event, Fault
 from tests.conftest import program
 from tests.interop.failover_differential.known_differences import RESOLUTION_RETRY_S
 from tests.interop.failover_differential.pair_scenarios import FIRST, SECOND, STARTED_NODE, Action, Scenario
-from tests.interop.failover_differential.real_cluster import PING_S, TIMEOUT_S, TOLERANCE_S, RealCluster
+from tests.interop.failover_differential.real_cluster import PING_S, TOLERANCE_S, FaultEventSite
+from tests.interop.tap_site import TIMEOUT_S
 
 
 @dataclass
@@ -41,7 +40,7 @@ class Outcome:
     vip_is_primary: bool = False
 
 
-class RealPair(RealCluster):
+class PairActionSite(FaultEventSite):
     """Slow scripts wait for a file lock of this process, so that they end at the same time with both programs."""
 
     def __init__(self, scenario: Scenario, keepalived: str, relevo: str, stack: contextlib.ExitStack) -> None:
@@ -56,13 +55,13 @@ class RealPair(RealCluster):
         wait, self._end_tracker = self._lock("tracker")
         for node in self._files:
             tracker = scenario.tracker if node == STARTED_NODE.get(scenario.action) else None
-            check = self._directory / f"{node}.check"
+            check = self.directory / f"{node}.check"
             check.write_text(f"#!/bin/sh\n{wait}\nexit {tracker.fails:d}\n" if tracker else "#!/bin/sh\n")
             check.chmod(0o755)
 
     def _lock(self, name: str) -> tuple[str, Callable[[], None]]:
         """Return a shell command that blocks, and the function that releases it. The end of the run releases it too."""
-        file = self._stack.enter_context((self._directory / f"{name}.lock").open("w"))
+        file = self.enter_context((self.directory / f"{name}.lock").open("w"))
         fcntl.flock(file, fcntl.LOCK_EX)
         return f"{program('flock')} --shared {file.name} true", file.close
 
@@ -95,8 +94,7 @@ class RealPair(RealCluster):
         assert (scenario.address(scenario.vip_link, 1), scenario.prefix_length) in interface.addresses
         await self._build_nodes()
         for node in scenario.rejecting:
-            with self._namespaces.inside(node):
-                Path("/proc/sys/net/ipv6/conf/eth0/disable_ipv6").write_text("1")
+            self.hosts[node].set_sysctls({"ipv6/conf/eth0/disable_ipv6": 1})
         await self._start_client(interface.segment)
         if scenario.action is Action.START_ALONE:
             return
@@ -108,7 +106,7 @@ class RealPair(RealCluster):
         await self._wait_for(running[0], "MASTER")
         if scenario.action is Action.FAILOVER and not self._keepalived:
             await self._wait_for_successor()
-        await self._wait_until(running[0], lambda: self.now - max(self._record.replies[self._vip][-1:], default=-1) < TOLERANCE_S)
+        await self._wait_until(lambda: self.now - max(self._record.replies[self._vip][-1:], default=-1) < TOLERANCE_S)
         await self._wait_for_advert(running[0])
         await asyncio.sleep(PING_S)  # the advert of a second instance follows
 
@@ -135,10 +133,10 @@ class RealPair(RealCluster):
     async def _wait_for(self, node: str, *states: str) -> None:
         """Wait until the last script of every instance and group of a node has run for one of ``states``."""
         scripts = [self._record.scripts[node, name] for name in self._names]
-        await self._wait_until(node, lambda: all(ran and ran[-1][1] in states for ran in scripts))
+        await self._wait_until(lambda: all(ran and ran[-1][1] in states for ran in scripts))
 
     async def _wait_for_advert(self, node: str, before_forwarding: Callable[[], object] = lambda: None) -> None:
-        port, sent = self._ports[node]["eth0"], asyncio.Event()
+        port, sent = self._taps[node]["eth0"], asyncio.Event()
 
         def on_advert() -> None:
             port.before_advert = lambda: None
@@ -152,7 +150,7 @@ class RealPair(RealCluster):
         """The master rejects a planned failover until the ICMP errors from before the start of its peer have expired."""
         async with asyncio.timeout(TIMEOUT_S):
             while True:
-                snapshot = await asyncio.to_thread(send_request, self._directory / f"{FIRST}.run", schema.Status())
+                snapshot = await asyncio.to_thread(self.node(FIRST).snapshot)
                 if not any(instance.no_successor for instance in snapshot.vrrp.instances):
                     return
                 await asyncio.sleep(0.2)
@@ -165,12 +163,12 @@ class RealPair(RealCluster):
 
     async def _start_late(self, node: str) -> float:
         """Start a node with its slow tracker and late port; return when it opened its socket, which ends the program's start."""
-        scenario, tracker, faults = self._scenario, self._scenario.tracker, self._ports[node]["eth0"].faults
+        scenario, tracker, faults = self._scenario, self._scenario.tracker, self._taps[node]["eth0"].faults
         if scenario.port_delay_s:
             faults[Fault.CUT] = 0.0
             self._keep_neighbour_entries()
         starting = asyncio.create_task(self._start(node))
-        await self._wait_until(node, lambda: node in self._opened_at)
+        await self._wait_until(lambda: node in self._opened_at)
         self._end_notify_scripts_later()
         tracker_s = tracker.delay_s if tracker else 0.0
         self._loop.call_later(tracker_s, self._end_tracker)
@@ -185,8 +183,7 @@ class RealPair(RealCluster):
     def _keep_neighbour_entries(self) -> None:
         """The port is also blocked while the program starts. On a busy host, the entries would expire during that time."""
         for node, family in product(self._files, ("ipv4", "ipv6")):
-            with self._namespaces.inside(node):
-                Path(f"/proc/sys/net/{family}/neigh/eth0/delay_first_probe_time").write_text(f"{2 * TIMEOUT_S:.0f}")
+            self.hosts[node].set_sysctls({f"{family}/neigh/eth0/delay_first_probe_time": round(2 * TIMEOUT_S)})
 
     async def _hand_over(self) -> dict[str, float]:
         if self._keepalived or self._scenario.action is Action.STOP:

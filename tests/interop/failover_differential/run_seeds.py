@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -14,11 +13,11 @@ from tests.difference_usage import DifferenceUsage
 from tests.interop.failover_differential.compare import RunResult, compare_run
 from tests.interop.failover_differential.known_differences import LIMITS
 from tests.interop.failover_differential.real_cluster import run
+from tests.interop.parallel import staggered
 from tests.sim.random_clusters import random_cluster, random_files
 
 SCENARIO_S = 20.0
 STAGGER_S = 1.0
-"""Delay between the starts of trials, because starting the daemons is the CPU-intensive phase."""
 
 
 @dataclass(frozen=True)
@@ -62,10 +61,7 @@ def describe_simulations(trials: Iterable[Trial]) -> str:
 def run_trials(trials: Iterable[Trial], parallel: int = 8) -> Iterator[Trial]:
     """Run the trials and yield them with their results."""
     with ProcessPoolExecutor(parallel, get_context("fork")) as pool:
-        futures = []
-        for trial in trials:
-            time.sleep(STAGGER_S * (0 < len(futures) < parallel))
-            futures.append(pool.submit(_run_trial, trial))
+        futures = [pool.submit(_run_trial, trial) for trial in staggered(trials, parallel, STAGGER_S)]
         yield from (future.result() for future in futures)
 
 

@@ -5,7 +5,6 @@ The simulator has no model of scripts, neighbour resolution or ip(8), so keepali
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from itertools import groupby
@@ -15,8 +14,9 @@ from typing import NamedTuple
 from relevo.alerts.notify_scripts import MAX_DELAY_S
 from tests.interop.failover_differential.pair_scenarios import ADDRESS_CHANGES, FIRST, Action, Scenario
 from tests.interop.failover_differential.real_cluster import TOLERANCE_S, run_in_real_time
-from tests.interop.failover_differential.real_pair import Outcome, RealPair
+from tests.interop.failover_differential.real_pair import Outcome, PairActionSite
 from tests.interop.failover_differential.run_seeds import STAGGER_S
+from tests.interop.parallel import staggered
 
 
 class Comparison(NamedTuple):
@@ -69,16 +69,13 @@ def compare_scenarios(
 ) -> Iterator[Comparison]:
     """Run each scenario with both programs. ``relevo`` is the command to test, if it is not that of this checkout."""
     with ProcessPoolExecutor(parallel, get_context("fork")) as pool:
-        futures = []
-        for scenario in scenarios:
-            time.sleep(STAGGER_S * (0 < len(futures) < parallel))
-            futures.append(pool.submit(_compare, scenario, keepalived, relevo))
+        futures = [pool.submit(_compare, each, keepalived, relevo) for each in staggered(scenarios, parallel, STAGGER_S)]
         yield from (future.result() for future in futures)
 
 
 def _compare(scenario: Scenario, keepalived: str, relevo: str) -> Comparison:
     def outcome(program: str) -> Outcome:
-        return run_in_real_time(lambda stack: RealPair(scenario, program, relevo, stack).run_action())
+        return run_in_real_time(lambda stack: PairActionSite(scenario, program, relevo, stack).run_action())
 
     try:
         return compare_outcomes(scenario, outcome(""), outcome(keepalived))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import os
 import struct
 import time
@@ -12,10 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from relevo.sim.fault_events import Fault
+from tests.interop.tap_site import open_tap
 
-TUN = "/dev/net/tun"
-TUNSETIFF, TUNSETCARRIER, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x400454E2, 0x0002, 0x1000
-"""From linux/if_tun.h."""
 IPV4, IPV6, ARP = b"\x08\x00", b"\x86\xdd", b"\x08\x06"
 PROTOCOL_OFFSET = {IPV4: 23, IPV6: 20}
 """Offset of the IP protocol number in a frame, by EtherType."""
@@ -39,9 +36,6 @@ class Port:
     priority_changed_at: float = 0.0
     """The monotonic time of the last advert whose priority differed from the one before."""
 
-    def set_carrier(self, present: bool) -> None:
-        fcntl.ioctl(self.descriptor, TUNSETCARRIER, struct.pack("i", present))
-
     def record_advert(self, frame: bytes) -> None:
         ethertype = frame[12:14]
         _, vrid, priority = struct.unpack_from("BBB", frame, VRRP_OFFSET[ethertype])
@@ -63,9 +57,8 @@ class Switch:
 
     def plug(self, link: str) -> Port:
         """Create a TAP interface in the current thread's namespace and attach it to the switch."""
-        port = Port(os.open(TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
+        port = Port(open_tap(link))
         self._ports.append(port)
-        fcntl.ioctl(port.descriptor, TUNSETIFF, struct.pack("16sH22x", link.encode(), IFF_TAP | IFF_NO_PI))
         self._loop.add_reader(port.descriptor, self._receive, port)
         return port
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import math
 import os
 import socket
-import struct
 from dataclasses import dataclass, field
 
-from tests.interop.failover_differential.switch import IFF_NO_PI, IFF_TAP, TUN, TUNSETIFF, VRRP
+from tests.interop.failover_differential.switch import VRRP
 from tests.interop.heartbeat_differential.scenario import NODES, NUMBER, PEER, SUBNET, Fault, Scenario
+from tests.interop.tap_site import open_tap
 
 ARP_REQUEST, ARP_REPLY = bytes.fromhex("0806 0001 0800 0604 0001"), bytes.fromhex("0806 0001 0800 0604 0002")
 """The EtherType and the fixed part of an ARP packet."""
@@ -63,9 +62,8 @@ class Network:
 
     def plug(self, host: str, link: str) -> Port:
         """Create a TAP interface in the current thread's namespace and attach it to the host's switch."""
-        port = self.ports[host, link] = Port(host, link, os.open(TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
+        port = self.ports[host, link] = Port(host, link, open_tap(link))
         self._macs[port] = port.mac
-        fcntl.ioctl(port.descriptor, TUNSETIFF, struct.pack("16sH22x", link.encode(), IFF_TAP | IFF_NO_PI))
         self._loop.add_reader(port.descriptor, self._receive, port)
         return port
 

@@ -9,39 +9,30 @@ import json
 import math
 import os
 import signal
-import socket
 import subprocess
-import sys
-import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-from relevo.host.network.addresses import AddressTable
-from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
-from tests.conftest import program
 from tests.interop.heartbeat_differential.clients import Client, Experience, Service
 from tests.interop.heartbeat_differential.network import Network
 from tests.interop.heartbeat_differential.scenario import FENCE_S, NODES, NUMBER, PEER, Fault, Scenario
+from tests.interop.tap_site import TIMEOUT_S, TapSite
+from tests.support.daemon import RELEVO
 from tests.support.heartbeat_trade_offs.runs import Connectivity, State
+from tests.support.network import END_WITH_PARENT, FORWARDING
 from tests.support.processes import process_tree
-from tests.support.waiting import async_wait_until
 
 TICK_S = 0.05
 """Interval of the probes and of the samples. All times of a record are tick numbers."""
-TIMEOUT_S = 60.0
-ADDRESS_GROUP = 0x10
-"""RTMGRP_IPV4_IFADDR."""
-SYSCTLS = {"ipv6/conf/default/disable_ipv6": 1, "ipv4/ip_forward": 1} | {
+SYSCTLS = {"ipv6/conf/default/disable_ipv6": 1} | {
     f"ipv4/conf/{scope}/{name}": value
     for scope in ("all", "default")
-    for name, value in (("rp_filter", 0), ("send_redirects", 0), ("promote_secondaries", 1))
+    for name, value in (("send_redirects", 0), ("promote_secondaries", 1))
 }
-RELEVO = ("setpriv", "--pdeathsig", "TERM", sys.executable, "-m", "relevo")
 NORMAL_PRIORITY = ("chrt", "--other", "0")
 """A child keeps this process's real-time priority until it runs ``chrt``, because this process waits for its start."""
 FENCE_SCRIPTS = {"works": f'echo "$1" >"$0.fifo"; sleep {FENCE_S + 0.1}', "fails": "exit 1", "hangs": "sleep 30", "": ""}
@@ -69,24 +60,22 @@ def run(scenario: Scenario, heartbeats: bool, source: Path) -> Record:
 
     async def run_episodes() -> Record:
         with contextlib.ExitStack() as stack:
-            return await _RealPair(scenario, heartbeats, source, stack).run()
+            return await _HeartbeatSite(scenario, heartbeats, source, stack).run()
 
-    mount_private_bpffs()
     gc.disable()  # a collection would delay frames
     with contextlib.suppress(PermissionError):  # real-time priority, like the daemons
         os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
     return asyncio.run(run_episodes())
 
 
-class _RealPair:
+class _HeartbeatSite(TapSite):
+    poll_interval_s = 0.02
+
     def __init__(self, scenario: Scenario, heartbeats: bool, source: Path, stack: contextlib.ExitStack) -> None:
-        self._scenario, self._heartbeats, self._stack = scenario, heartbeats, stack
+        super().__init__(stack)
+        self._scenario, self._heartbeats, self._record = scenario, heartbeats, Record()
         self._environment = os.environ | {"PYTHONPATH": str(source)}
-        self._loop, self._record = asyncio.get_running_loop(), Record()
-        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-pair-")))
-        self._namespaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
-        self._network = stack.enter_context(contextlib.closing(Network(scenario)))
-        self._tables: dict[str, AddressTable] = {}
+        self._network = self.enter_context(contextlib.closing(Network(scenario)))
         self._services: dict[str, Service] = {}
         self._addresses: dict[str, set[str]] = defaultdict(set)
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
@@ -94,7 +83,7 @@ class _RealPair:
         self._powered = set(NODES)
         self._knows_clients = set(NODES * (not scenario.idle and scenario.transport != "routed"))  # has them in its ARP cache
         self._started_at = time.time()
-        stack.callback(lambda: [self._kill(node) for node in NODES])
+        self.callback(lambda: [self._kill(node) for node in NODES])
 
     async def run(self) -> Record:
         scenario, record = self._scenario, self._record
@@ -102,7 +91,7 @@ class _RealPair:
             await self._build(host)
         self._write_files()
         await self._start_cluster()
-        self._stack.callback(asyncio.create_task(self._probe()).cancel)
+        self.callback(asyncio.create_task(self._probe()).cancel)
         await asyncio.sleep(1.0)
         for episode in scenario.episodes:
             self._network.advert_sent.clear()
@@ -119,17 +108,14 @@ class _RealPair:
         for node in NODES * self._heartbeats:
             record.status[node] = json.loads((await self._relevo(node, "status", "--json"))[1] or "{}")
         for node in NODES:
-            record.log += _parse_log(self._log(node), node, self._started_at)
+            record.log += _parse_log(self.node(node).log(), node, self._started_at)
         return record
 
     # -- hosts -------------------------------------------------------------------------------------------------
 
     async def _build(self, host: str) -> None:
-        scenario, lines = self._scenario, ["link set lo up"]
-        self._namespaces.create(host)
-        with self._namespaces.inside(host):
-            for name, value in SYSCTLS.items():
-                Path("/proc/sys/net", name).write_text(str(value if name != "ipv4/ip_forward" or host not in NODES else 0))
+        scenario, lines = self._scenario, []
+        with self.add_host(host, SYSCTLS if host in NODES else SYSCTLS | FORWARDING).inside():
             ports = [self._network.plug(host, link) for link in scenario.links(host)]
         for port in ports:
             port.addresses.append(scenario.address(host, port.link))
@@ -138,8 +124,9 @@ class _RealPair:
                 port.addresses += {scenario.witness_address(node) for node in NODES if host == scenario.witness}
             lines += [f"link set {port.link} address {port.mac.hex(':')} arp {'off' if port.link == 'tunnel' else 'on'} up"]
             lines += (f"address add {address}/24 dev {port.link}" for address in port.addresses)
-        await self._ip(host, *lines, *self._default_route(host))
+        assert await self._ip(host, *lines, *self._default_route(host)), lines
         if host in NODES:
+            self.add_daemon(self.hosts[host], scenario.address(host), (*NORMAL_PRIORITY, *RELEVO))
             self._watch(host)
 
     def _default_route(self, host: str) -> list[str]:
@@ -147,25 +134,17 @@ class _RealPair:
         return [f"route replace default via {self._scenario.gateway_address(host)}"] if has_route else []
 
     def _watch(self, node: str) -> None:
-        def read_addresses() -> None:
-            events.recv(4096)
-            self._addresses[node] = {observed.set.address for observed in self._tables[node].addresses({})}
-
-        with self._namespaces.inside(node):
-            self._tables[node] = self._stack.enter_context(contextlib.closing(AddressTable()))
-            events = self._stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW))
-        events.bind((0, ADDRESS_GROUP))
-        self._when_readable(events.fileno(), read_addresses)
-        service = self._services[node] = Service(node, partial(self._namespaces.inside, node))
-        self._stack.callback(service.close)
+        self._watch_addresses(node, lambda addresses: self._addresses.update({node: addresses}))
+        service = self._services[node] = Service(node, partial(self.inside, node))
+        self.callback(service.close)
         self._when_readable(service.udp.fileno(), service.receive)
 
     async def _probe(self) -> None:
         clients = []
         for host, link in self._network.ports:
             for vip in (instance.vip for instance in self._scenario.instances if host not in NODES and instance.link == link):
-                clients.append(client := Client(vip, partial(self._namespaces.inside, host)))
-                self._stack.callback(client.close)
+                clients.append(client := Client(vip, partial(self.inside, host)))
+                self.callback(client.close)
                 self._when_readable(client.udp.fileno(), client.receive)
                 self._record.clients[host, vip] = client.experience
                 for node in NODES * (not self._scenario.idle):
@@ -211,23 +190,8 @@ class _RealPair:
                 state.arp_s[node, peer, link] = delay_s if node in self._daemons and not is_moved else math.inf
         return State(len(self._record.samples) * TICK_S, self._holders(), state)
 
-    def _when_readable(self, descriptor: int, read: Callable[[], None]) -> None:
-        self._loop.add_reader(descriptor, read)
-        self._stack.callback(self._loop.remove_reader, descriptor)
-
-    async def _ip(self, host: str, *lines: str) -> None:
-        with self._namespaces.inside(host):
-            ip = subprocess.Popen([program("ip"), "-batch", "-"], stdin=subprocess.PIPE)
-        with ip.stdin:
-            ip.stdin.write("\n".join((*lines, "")).encode())
-        await self._wait_until(lambda: ip.poll() is not None)
-        assert ip.returncode == 0, lines
-
-    async def _wait_until(self, is_done: Callable[[], bool]) -> None:
-        def describe() -> str:
-            return "\n".join((str(self._scenario), *map(self._log, NODES)))
-
-        await async_wait_until(is_done, TIMEOUT_S, describe, interval_s=0.02)
+    def logs(self) -> str:
+        return f"{self._scenario}\n{super().logs()}"
 
     def _note(self, text: str) -> None:
         self._record.log.append((time.time() - self._started_at, text))
@@ -235,24 +199,21 @@ class _RealPair:
     # -- daemons -----------------------------------------------------------------------------------------------
 
     def _write_files(self) -> None:
-        for name, text in (("key", os.urandom(32).hex()), ("fence", f"#!/bin/sh\n{FENCE_SCRIPTS[self._scenario.fence]}\n")):
-            (self._directory / name).touch(0o700)
-            (self._directory / name).write_text(text)
-        self._directory.chmod(0o755)
-        os.mkfifo(self._directory / "fence.fifo")
-        self._stack.callback(os.close, fifo := os.open(self._directory / "fence.fifo", os.O_RDWR | os.O_CLOEXEC))
-        self._when_readable(fifo, lambda: [self._fence(address) for address in os.read(fifo, 4096).decode().split()])
+        (fence := self.directory / "fence").touch(0o700)
+        fence.write_text(f"#!/bin/sh\n{FENCE_SCRIPTS[self._scenario.fence]}\n")
+        self.directory.chmod(0o755)
+        self._watch_fifo(self.directory / "fence.fifo", lambda text: [self._fence(address) for address in text.split()])
         for node in NODES:
-            (self._directory / f"{node}.tracker").write_text("0\n")
+            (self.directory / f"{node}.tracker").write_text("0\n")
             self._configure(node, self._heartbeats and not self._scenario.enabled_by_reload)
 
     def _configure(self, node: str, heartbeats: bool) -> None:
-        (self._directory / f"{node}.conf").write_text(self._scenario.configuration(node, self._directory, heartbeats=heartbeats))
+        self.node(node).file.write_text(self._scenario.configuration(node, self.directory, heartbeats=heartbeats))
 
     async def _start_cluster(self) -> None:
         scenario = self._scenario
         if scenario.nopreempt:  # a must be the first master; without b and the witness, it may lack quorum
-            (self._directory / "b.tracker").write_text("1\n")
+            (self.directory / "b.tracker").write_text("1\n")
             await self._start("a")
         await asyncio.gather(*map(self._start, NODES))
         if scenario.enabled_by_reload:
@@ -260,7 +221,7 @@ class _RealPair:
                 self._configure(node, self._heartbeats)
                 self._signal(node, signal.SIGHUP)
         await self._wait_until(lambda: self._holders() == {instance.vip: instance.preferred for instance in scenario.instances})
-        (self._directory / "b.tracker").write_text("0\n")
+        (self.directory / "b.tracker").write_text("0\n")
 
     async def _start(self, node: str) -> None:
         """Boot a node and start its daemon, unless that is running."""
@@ -268,27 +229,25 @@ class _RealPair:
             return
         self._powered.add(node)
         self._network.offline.discard(node)
-        own, before = f"{self._directory}/{node}", self._log(node).count("Entering")
-        argv = [
-            *NORMAL_PRIORITY,
-            *RELEVO,
-            "run",
-            "-l",
-            "-f",
-            f"{own}.conf",
-            "--run-dir",
-            f"{own}.run",
-            "--state-dir",
-            f"{own}.state",
-        ]
         self._stalled.add(node)  # until its VRRP process runs
-        with self._namespaces.inside(node), open(f"{own}.log", "ab") as log:
-            self._daemons[node] = subprocess.Popen(argv, stdout=log, stderr=log, env=self._environment, start_new_session=True)
-        await self._wait_until(lambda: self._log(node).count("Entering") > before or node not in self._daemons)
+        daemon = self.node(node)
+        daemon.start(env=self._environment)
+        self._daemons[node] = daemon.process
+        await self._wait_until(lambda: "Entering" in daemon.log_since_start() or node not in self._daemons)
         self._stalled.discard(node)
 
     async def _relevo(self, node: str, *arguments: str) -> tuple[int, str]:
-        argv = [*NORMAL_PRIORITY, "nice", "-n", "-15", *RELEVO, *arguments, "--run-dir", f"{self._directory}/{node}.run"]
+        argv = [
+            *NORMAL_PRIORITY,
+            "nice",
+            "-n",
+            "-15",
+            *END_WITH_PARENT,
+            *RELEVO,
+            *arguments,
+            "--run-dir",
+            self.node(node).run_dir,
+        ]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         done = await asyncio.to_thread(subprocess.run, argv, **pipes, env=self._environment, timeout=TIMEOUT_S)
         return done.returncode, done.stdout
@@ -314,18 +273,13 @@ class _RealPair:
         self._powered.discard(node)
         self._kill(node)
         self._services[node].lose_connections()
-        for observed in self._tables[node].addresses({}):
-            if observed.set.address in self._holders():
-                self._tables[node].remove(observed.set)
+        self._remove_addresses(node, *self._holders())
 
     def _fence(self, address: str) -> None:
         node = NODES[int(address[-1]) - 1]
         self._note(f"FENCE {node}")
         self._record.fenced += [(len(self._record.samples), node)] * (node in self._powered)
         self._loop.call_later(FENCE_S, self._power_off, node)
-
-    def _log(self, node: str) -> str:
-        return log.read_text(errors="replace") if (log := self._directory / f"{node}.log").exists() else ""
 
     # -- faults ------------------------------------------------------------------------------------------------
 
@@ -356,13 +310,12 @@ class _RealPair:
             case "reload", _:
                 self._signal(node, signal.SIGHUP)
             case "tracker", _:
-                (self._directory / f"{node}.tracker").write_text(f"{begins:d}\n")
+                (self.directory / f"{node}.tracker").write_text(f"{begins:d}\n")
                 self._services[node].is_broken = begins
             case "address", _:
                 old, new = (self._scenario.address(node, number=NUMBER[node] + n) for n in ((0, 20) if begins else (20, 0)))
-                await self._ip(
-                    node, f"address add {new}/24 dev eth0", f"address del {old}/24 dev eth0", *self._default_route(node)
-                )
+                lines = (f"address add {new}/24 dev eth0", f"address del {old}/24 dev eth0", *self._default_route(node))
+                assert await self._ip(node, *lines), lines
             case "failover", _:
                 status, output = await self._relevo(node, "failover", "V", *["--back"] * (not begins))
                 self._note(f"{node}: relevo failover exits with {status}: {' '.join(output.split())}")

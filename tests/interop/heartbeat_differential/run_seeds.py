@@ -5,7 +5,6 @@ The test process forwards all packets. A run in which the host has delayed it is
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass
@@ -16,13 +15,13 @@ import relevo
 from tests.interop.heartbeat_differential.compare import Result, compare
 from tests.interop.heartbeat_differential.real_pair import run
 from tests.interop.heartbeat_differential.scenario import generate
+from tests.interop.parallel import staggered
 
 SOURCE = Path(relevo.__file__).parents[1]
 MAX_RUNS = 4
 MAX_DELAY_S = 0.3
 """A longer scheduling delay can be an outage by itself. A hypervisor causes shorter ones too often to discard those runs."""
 STAGGER_S = 3.0
-"""Delay between the first trials, because starting the daemons is the CPU-intensive phase."""
 
 
 @dataclass
@@ -41,10 +40,7 @@ class Trial:
 def run_trials(seeds: Iterable[int], source: Path = SOURCE, parallel: int = 6) -> Iterator[Trial]:
     """Run the seeds and yield their trials as they finish."""
     with ProcessPoolExecutor(parallel, get_context("fork")) as pool:
-        futures = []
-        for seed in seeds:
-            time.sleep(STAGGER_S * (0 < len(futures) < parallel))
-            futures.append(pool.submit(_run_trial, seed, source))
+        futures = [pool.submit(_run_trial, seed, source) for seed in staggered(seeds, parallel, STAGGER_S)]
         yield from (future.result() for future in as_completed(futures))
 
 

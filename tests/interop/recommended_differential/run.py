@@ -12,6 +12,7 @@ from multiprocessing import get_context
 from pathlib import Path
 from typing import Final
 
+from tests.interop.parallel import staggered
 from tests.interop.recommended_differential import keepalived
 from tests.interop.recommended_differential.clients import Kind, use_real_time_priority
 from tests.interop.recommended_differential.scenario import Batch, Role, Scenario
@@ -27,7 +28,6 @@ OBSERVED_S: Final = 10.0
 ARRIVAL_INTERVAL_S: Final = 0.05
 PARALLEL: Final = 4
 STAGGER_S: Final = 3.0
-"""The delay between the first scenarios, because starting the daemons is the CPU-intensive phase."""
 MAX_DELAY_S: Final = 0.3
 """A run in which the host has delayed the clients or a step for longer is replaced, without a look at its result."""
 MAX_RUNS: Final = 4
@@ -81,8 +81,7 @@ def run_trials(
         selected = [scenario for scenario in scenarios if scenario.batch is batch]
         with ProcessPoolExecutor(parallel, get_context("fork")) as pool:
             futures = []
-            for scenario in sorted(selected, key=lambda each: -each.steps[-1].at_s):
-                time.sleep(STAGGER_S * (0 < len(futures) < parallel))
+            for scenario in staggered(sorted(selected, key=lambda each: -each.steps[-1].at_s), parallel, STAGGER_S):
                 phase_s = phases.uniform(0, keepalived.CHECK_S)
                 futures.append(pool.submit(_run_trial, scenario, source, phase_s, arrival_interval_s))
             try:
