@@ -44,9 +44,7 @@ def reload(site: DeploymentSite, observer: Observer) -> None:
     site.set("vrrp_instance", "garp_master_repeat", value)
     site.set("virtual_server", "warmup", value)
     with observer.step("the nodes reload"):
-        for node in site.nodes:
-            node.file.write_text(node.text)
-        site.on_all_nodes("reload")
+        site.reload()
 
 
 def restart(site: DeploymentSite, observer: Observer) -> None:

@@ -181,7 +181,7 @@ def reboot_in_maintenance(site: DeploymentSite, observer: Observer) -> None:
 
 def hung_vrrp_process(site: DeploymentSite, observer: Observer) -> None:
     """Both nodes have the VIP until the process is replaced. The new master may report that, but the problem must then expire."""
-    (pid,) = (worker.pid for worker in site.master().snapshot().workers if worker.role == "vrrp")
+    pid = site.master().worker_pid("vrrp")
     backup = site.nodes[1].machine.address
     observer.close_sessions()
     with observer.step("the VRRP process hangs", detection_s=0.0, observe_s=WATCHDOG_S + EXPIRY_S):
@@ -217,7 +217,7 @@ def large_table(site: DeploymentSite, observer: Observer) -> None:
 def sessions_during_handover(site: DeploymentSite, observer: Observer) -> None:
     """Sessions open after the master has sent its table. Their servers' segments reach the new master before their entries."""
     master, backup = site.nodes
-    (balancer,) = (worker.pid for worker in master.snapshot().workers if worker.role == "balancer")
+    balancer = master.worker_pid("balancer")
     takeovers = backup.log().count("setting VIPs")
     observer.close_sessions()
     site.sessions = (SessionKind("reader", Activity.READS, Http.watch),)

@@ -32,9 +32,7 @@ def password_rotation(site: DeploymentSite, observer: Observer) -> None:
     """The check has its own account, whose password changes in the database before it changes on the nodes."""
     site.writer.admin.run(f"CREATE USER relevo PASSWORD '{PASSWORD}'")
     for server in site.servers:
-        rules = server.admin.data / "pg_hba.conf"
-        rules.write_text(f"host all relevo all scram-sha-256\n{rules.read_text()}")
-        server.admin.run("SELECT pg_reload_conf()")
+        server.admin.prepend_access_rule("host all relevo all scram-sha-256")
     site.replace("user monitor", "user relevo")
     events.reload(site, observer)
     with observer.step("the check's password is rotated"):
@@ -95,9 +93,7 @@ def patroni_restart(site: DeploymentSite, observer: Observer) -> None:
 def _reconfigure(site: DeploymentSite, observer: Observer, name: str) -> None:
     observer.close_sessions()
     with observer.step(name, detection_s=site.rise_s):
-        for node in site.nodes:
-            node.file.write_text(node.text)
-        site.on_all_nodes("reload")
+        site.reload()
 
 
 def _await_critical_problem(site: DeploymentSite) -> None:

@@ -73,7 +73,7 @@ def failing_rebuild(site: DeploymentSite, observer: Observer) -> Loss:
 
 
 def _stop_worker(site: DeploymentSite, role: str) -> None:
-    (pid,) = (worker.pid for worker in site.master().snapshot().workers if worker.role == role)
+    pid = site.master().worker_pid(role)
     os.kill(pid, signal.SIGSTOP)
 
 

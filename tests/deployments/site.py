@@ -61,10 +61,9 @@ class DeploymentSite(Site):
     nodes: list[MachineNode]
 
     def __init__(self, directory: Path, plane: str, vip: str, node_type: type[MachineNode] = MachineNode) -> None:
-        super().__init__(directory, nodes=0, subnet=f"{vip.rpartition('.')[0]}.0/24", has_client=False)
+        super().__init__(directory, nodes=0, subnet=f"{vip.rpartition('.')[0]}.0/24", vip=vip, has_client=False)
         self.node_type = node_type
         self.plane = plane
-        self.vip = vip
         self.servers: list[Server] = []
         self.clients: list[Client] = []
         self.sessions: Sequence[SessionKind] = ()
@@ -194,6 +193,11 @@ class DeploymentSite(Site):
     def on_all_nodes(self, *words: str) -> None:
         for node in reversed(self.nodes):
             node.run(*words)
+
+    def reload(self) -> None:
+        for node in self.nodes:
+            node.file.write_text(node.text)
+        self.on_all_nodes("reload")
 
     @property
     def serving(self) -> Sequence[Server]:

@@ -77,7 +77,7 @@ def has_vip() -> bool:
 def vrrp_pid(node: Node) -> int:
     if node.runs_keepalived:
         return int((node.directory / "vrrp_pid").read_text())
-    return next(worker.pid for worker in node.snapshot().workers if worker.role == "vrrp")
+    return node.worker_pid("vrrp")
 
 
 @pytest.fixture

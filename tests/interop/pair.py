@@ -100,9 +100,8 @@ class VrrpPair(Site):
         unicast: bool = False,
         ipv6: bool = False,
     ) -> None:
-        super().__init__(directory, nodes=0, subnet=SUBNET, has_client=False)
         vips = VIPS6 if ipv6 else (VIP,)
-        self.vip = vips[-1]
+        super().__init__(directory, nodes=0, subnet=SUBNET, vip=vips[-1], has_client=False)
         self.client = self.add_lan_host("client", CLIENT_NUMBER)
         for index, number in enumerate(NODE_NUMBERS, 1):
             address = HOST_ADDRESS6.format(number) if ipv6 else self.address(number)

@@ -138,17 +138,6 @@ MISTAKES = {
 }
 
 
-def keepalived_output(text: str, directory: Path) -> str:
-    """Return the output of ``keepalived -t``, run in a network namespace that has the interface."""
-    (directory / "keepalived.conf").write_text(text)
-    links = "ip link add eth0 type veth peer name eth1 && ip link set eth0 up && ip link set eth1 up"
-    script = f"{links} && exec {program('keepalived')} -t -f keepalived.conf"
-    process = subprocess.run(
-        ["unshare", "-n", "sh", "-c", script], cwd=directory, capture_output=True, text=True, timeout=60, check=False
-    )
-    return process.stdout + process.stderr
-
-
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
 def test_diagnostic_has_position_cause_and_hint(mistake: Mistake) -> None:
     result = compile_text(mistake.text, "keepalived.conf")
@@ -159,5 +148,8 @@ def test_diagnostic_has_position_cause_and_hint(mistake: Mistake) -> None:
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
-def test_keepalived_reports_the_same_mistake(mistake: Mistake, tmp_path: Path, namespaces: None) -> None:
-    assert mistake.theirs in keepalived_output(mistake.text, tmp_path)
+def test_keepalived_reports_the_same_mistake(mistake: Mistake, tmp_path: Path, lone_host: None) -> None:
+    (tmp_path / "keepalived.conf").write_text(mistake.text)
+    command = [program("keepalived"), "-t", "-f", "keepalived.conf"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert mistake.theirs in done.stdout + done.stderr

@@ -8,15 +8,17 @@ from __future__ import annotations
 import contextlib
 import re
 import socket
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from relevo.snmp import mibs
-from tests.conftest import program, shell
+from tests.conftest import shell
+from tests.interop.either_daemon import program_of
+from tests.interop.keepalived_checks import skip_without_ipvs
 from tests.interop.net_snmp import CHECK, KEEPALIVED_MIB, RFC2787, RFC6527, VRRP, SnmpHost, Trap
+from tests.support.site import Node, Site
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 
@@ -361,23 +363,18 @@ def new_traps(host: SnmpHost, seen: list[Trap], count: int) -> list[Trap]:
 
 
 @pytest.fixture
-def peer_namespace() -> Iterator[str]:
-    """Move eth1 to another namespace, and return the option with which nsenter enters it."""
-    holder = subprocess.Popen([program("unshare"), "--net", "sh", "-c", "echo; exec cat"], stdin=-1, stdout=-1)
-    with holder:
-        holder.stdout.readline()
-        option = f"--net=/proc/{holder.pid}/ns/net"
-        shell(f"ip link set eth1 netns {holder.pid}")
-        for command in (
-            "addr add 10.9.0.2/24 dev eth1",
-            "addr add fe80::2/64 dev eth1 nodad",
-            "link set eth1 addrgenmode none up",
-        ):
-            shell(f"nsenter {option} ip {command}")
-        yield option
+def peer(lone_host: None, tmp_path: Path) -> Iterator[Node]:
+    """keepalived on another host, to which eth1 moves."""
+    with Site(tmp_path, nodes=0, has_client=False) as site:
+        host = site.add_host("peer")
+        shell(f"ip link set eth1 netns {host.path}")
+        host.ip("addr add 10.9.0.2/24 dev eth1", "addr add fe80::2/64 dev eth1 nodad", "link set eth1 addrgenmode none up")
+        node = site.add_daemon(host, "10.9.0.2", program_of("keepalived", "--vrrp"))
+        node.file.write_text(PEER_FILE)
+        yield node
 
 
-def test_vrrp_variables_and_failover_traps_match_keepalived(tmp_path: Path, peer_namespace: str) -> None:
+def test_vrrp_variables_and_failover_traps_match_keepalived(tmp_path: Path, peer: Node) -> None:
     for command in (
         "addr flush dev eth0",
         "link set eth0 addrgenmode none",
@@ -389,14 +386,10 @@ def test_vrrp_variables_and_failover_traps_match_keepalived(tmp_path: Path, peer
         "addr add 10.9.9.1/24 dev unplugged0",
     ):
         shell(f"ip {command}")
-    (tmp_path / "peer.conf").write_text(PEER_FILE)
-    (tmp_path / "peer.conf").chmod(0o644)
 
     def observe(host: SnmpHost, daemon: str) -> Observations:
-        pids = ("-p", str(host.directory / "peer.pid"), "-r", str(host.directory / "peer-vrrp.pid"))
-        peer = (program("keepalived"), "-nlGP", "-f", str(tmp_path / "peer.conf"), *pids)
-        host.start("peer", program("nsenter"), peer_namespace, *peer)
-        host.wait(lambda: host.log("peer").count("Entering MASTER") == 2, "the peer becomes master")
+        peer.start()
+        host.wait(lambda: peer.log_since_start().count("Entering MASTER") == 2, "the peer becomes master")
         host.start_daemon(daemon, VRRP_FILE.replace("DIRECTORY", str(tmp_path)))
         host.wait_for(f"{VRRP}.3.1.4.3", "INTEGER: 2")  # the third instance is master
         host.wait_for(f"{VRRP}.9.1.6.2", "INTEGER: 2")  # the second script has failed
@@ -404,7 +397,7 @@ def test_vrrp_variables_and_failover_traps_match_keepalived(tmp_path: Path, peer
         seen: list[Trap] = []
         observed: Observations = {"backup": comparable_walk(host, KEEPALIVED_MIB, RFC2787, RFC6527)}
         observed["start"] = new_traps(host, seen, 7)
-        host.stop("peer")
+        peer.stop()
         observed["failover"] = new_traps(host, seen, 6)
         observed["master"] = comparable_walk(host, KEEPALIVED_MIB, RFC2787, RFC6527)
         host.stop("daemon")
@@ -416,8 +409,7 @@ def test_vrrp_variables_and_failover_traps_match_keepalived(tmp_path: Path, peer
 
 @pytest.mark.full
 def test_server_variables_and_traps_match_keepalived(tmp_path: Path) -> None:
-    if subprocess.run([program("ipvsadm")], capture_output=True, check=False).returncode:
-        pytest.skip("this kernel does not support IPVS")
+    skip_without_ipvs()
     shell("ip addr add 10.9.0.1/24 dev eth0")
     shell("ip addr add fd00::1/64 dev eth0 nodad")
 

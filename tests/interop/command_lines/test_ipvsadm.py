@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import re
 import shlex
@@ -17,12 +18,12 @@ import pytest
 
 from relevo.compat.ipvsadm.program import Program
 from relevo.compat.ipvsadm.table_backends import KernelTable
-from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.planes.ipvs import unavailable_reason
 from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.wire.netlink.ipvs_netlink import DaemonState, Timeouts
 from tests.conftest import PATH
 from tests.interop.command_lines.cases import CASES
+from tests.support.network import Network
 from tests.unit.compat.ipvsadm.recorded_session import SESSION, replayed
 
 if unavailable_reason():
@@ -49,17 +50,11 @@ Runner = Callable[[str, str], Outcome]
 def kernel() -> Iterator[KernelIpvs]:
     """The IPVS table of a private namespace, because the host's table may be in use."""
     subprocess.run(["modprobe", "ip_vs_pe_sip"], check=False)
-    spaces = NetworkNamespaces()
-    spaces.create("compat")
-    with spaces.inside("compat"):
-        with netlink() as ip:
-            bring_up(ip, "lo")
-            for address in (VIRTUAL, SERVER):
-                ip.addr("add", index=1, address=address, prefixlen=32)
-        opened = KernelIpvs()
-        yield opened
-        opened.close()
-    spaces.close()
+    with Network() as network:
+        host = network.add_host("compat")
+        host.ip(*(f"address add {address} dev lo" for address in (VIRTUAL, SERVER)))
+        with host.inside(), contextlib.closing(KernelIpvs()) as opened:
+            yield opened
 
 
 def clear(kernel: KernelIpvs) -> None:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from pg8000.native import Connection, Error
 
-from tests.interop.databases.servers import LIMIT_S, PASSWORD, USER, Server
+from tests.interop.databases.servers import LIMIT_S, PASSWORD, USER, Postgres, Server
 from tests.netns.maintenance_rig import VIP, DirectRoutingSite
 from tests.support.clients import repeating
 from tests.support.site import Node
@@ -33,15 +33,19 @@ def start_example(rig: DirectRoutingSite, node: Node, plane: str, marker: str) -
     rig.start(node, plane, edit=lambda text: text.partition("virtual_server")[0] + example)
 
 
-@contextlib.contextmanager
-def database_servers(rig: DirectRoutingSite, kind: type[Server]) -> Iterator[list[Any]]:
+def start_servers(rig: DirectRoutingSite, kind: type[Server]) -> list[Any]:
     """Start a server on each host of the rig; the first is the primary."""
-    with contextlib.ExitStack() as stack:
-        servers: list[Server] = []
-        for host in rig.servers:
-            inside = partial(rig.inside, host.address)
-            servers.append(stack.enter_context(kind(host.address, primary=servers[0] if servers else None, inside=inside)))
-        yield servers
+    servers: list[Server] = []
+    for host in rig.servers:
+        inside = partial(rig.inside, host.address)
+        servers.append(rig.enter_context(kind(host.address, primary=servers[0] if servers else None, inside=inside)))
+    return servers
+
+
+def prepare_writes(primary: Postgres, *replicas: Postgres) -> None:
+    primary.run("CREATE TABLE writes (value text)")
+    for server in (primary, *replicas):
+        server.prepend_access_rule("host all postgres all trust")  # SCRAM would slow the clients down
 
 
 def write_postgres(sock: socket.socket, value: str) -> Iterator[str]:
@@ -73,7 +77,7 @@ class WritingClient(contextlib.ExitStack):
         super().__init__()
         self.reached: list[str] = []
         self.acknowledged: list[Write] = []
-        self._host = rig.hosts["client"]
+        self._host = rig.client
         self._port = port
         self._write = write
         self._values = (f"{port}-{number}" for number in itertools.count())

@@ -155,6 +155,12 @@ class Postgres(Server):
     def promote(self) -> None:
         assert self.run("SELECT pg_promote()") == [[True]]
 
+    def prepend_access_rule(self, rule: str) -> None:
+        """Add a first line to pg_hba.conf, and reload it."""
+        rules = self.data / "pg_hba.conf"
+        rules.write_text(f"{rule}\n{rules.read_text()}")
+        self.run("SELECT pg_reload_conf()")
+
     def follow(self, primary: Server) -> None:
         """Discard the data, and restart as a replica. Replication uses the primary's Unix socket."""
         self.kill()

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -15,30 +13,27 @@ from pathlib import Path
 
 import pytest
 
-from relevo.api import schema
-from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.model import Endpoint
 from tests.conftest import shell
 from tests.interop.databases.servers import LIMIT_S, PASSWORD, USER, Galera, MariaDb, Postgres, Redis, resolving
-from tests.netns.conftest import daemon_command
+from tests.interop.either_daemon import local_node
 from tests.recordings import encodings
+from tests.support.site import Node
 from tests.support.waiting import wait_until
 from tests.unit.probes.from_text import results
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
 
-class Daemon:
+class CheckingProxy:
     """A proxy on 127.0.0.9:4000."""
 
-    def __init__(self, directory: Path) -> None:
-        self.directory, self.password_file = directory, directory / "password"
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.password_file = node.directory / "password"
         self.password_file.touch(0o600)
         self.password_file.write_text(PASSWORD)
-        self.configure({"127.0.0.1 9": "TCP_CHECK {"})
-        with (directory / "log").open("w") as log:
-            self.process = subprocess.Popen(daemon_command(directory), stderr=log)
 
     def configure(self, checks: dict[str, str]) -> None:
         """Write the file, from each server's check without its closing brace. A semicolon ends a line."""
@@ -46,20 +41,20 @@ class Daemon:
         service = (
             f"virtual_server 127.0.0.9 4000 {{;protocol TCP;lb_algo rr;delay_loop 0.2;connect_timeout 30;rise 2;{servers}}};"
         )
-        (self.directory / "conf").write_text(f"global_defs {{;data_plane proxy;}};{service}".replace(";", "\n"))
+        self.node.file.write_text(f"global_defs {{;data_plane proxy;}};{service}".replace(";", "\n"))
 
     def command(self, *words: str) -> str:
-        argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.directory / "run")]
-        done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=LIMIT_S, check=False)
-        assert "Usage:" not in done.stdout and "Traceback" not in done.stdout, done.stdout
-        return done.stdout
+        done = self.node.command(*words)
+        output = done.stdout + done.stderr
+        assert "Usage:" not in output and "Traceback" not in output, output
+        return output
 
     def await_results(self, *expected: str) -> None:
         """Wait until each server's result begins with the expected text, and only the passing servers receive connections."""
 
         def has_results() -> bool:
             with contextlib.suppress(ControlError, IndexError):
-                servers = send_request(self.directory / "run", schema.Status()).balancer.services[0].servers
+                servers = self.node.snapshot().balancer.services[0].servers
                 return len(servers) == len(expected) and all(
                     server.checks[0].last_result.startswith(text) and server.gets_connections == (not server.checks[0].failures)
                     for server, text in zip(servers, expected, strict=True)
@@ -70,20 +65,16 @@ class Daemon:
 
 
 @pytest.fixture
-def daemon(lone_host: None) -> Iterator[Daemon]:
-    with tempfile.TemporaryDirectory(prefix="r-") as directory:
-        os.chmod(directory, 0o755)
-        running = Daemon(Path(directory))
-        try:
-            running.await_results("connection refused")
-            yield running
-        finally:
-            running.process.terminate()
-            running.process.wait(LIMIT_S)
-            sys.stderr.write((running.directory / "log").read_text())
+def daemon(lone_host: None) -> Iterator[CheckingProxy]:
+    with tempfile.TemporaryDirectory(prefix="r-") as directory, local_node(Path(directory)) as node:
+        running = CheckingProxy(node)
+        running.configure({"127.0.0.1 9": "TCP_CHECK {"})
+        node.start()
+        running.await_results("connection refused")
+        yield running
 
 
-def test_reload_loads_the_libraries_and_passwords_and_no_output_has_a_secret(daemon: Daemon) -> None:
+def test_reload_loads_the_libraries_and_passwords_and_no_output_has_a_secret(daemon: CheckingProxy) -> None:
     login = f"user {USER};role primary;password_file {daemon.password_file}"
     checks = {
         "127.0.0.1 5432": f'PGSQL_CHECK {{;{login};tls;query "SELECT now(), current_date, 1.5, gen_random_uuid()"',
@@ -104,17 +95,17 @@ def test_reload_loads_the_libraries_and_passwords_and_no_output_has_a_secret(dae
         daemon.configure({server: check.replace(PASSWORD, f"{PASSWORD}2") for server, check in checks.items()})
         for line in ("plan", "plan --json", "status", "status --json", "events", "explain 127.0.0.1", "reload", "record -"):
             output.append(daemon.command(*line.split()))
-    text = "".join(output) + (daemon.directory / "log").read_text()
+    text = "".join(output) + daemon.node.log()
     assert not any(form in text.encode() for form in encodings(PASSWORD[:9].encode()))
 
 
 @pytest.mark.alone
 @pytest.mark.parametrize("keyword", ["PGSQL_CHECK", "MYSQL_CHECK"])
-def test_1100_hung_servers_do_not_delay_the_check_of_another_service(daemon: Daemon, keyword: str) -> None:
+def test_1100_hung_servers_do_not_delay_the_check_of_another_service(daemon: CheckingProxy, keyword: str) -> None:
     check = f"{keyword} {{;user {USER};delay_loop 1;connect_timeout 5"
     daemon.configure({f"127.1.{number // 250}.{number % 250 + 1} {5000 + number % 10}": check for number in range(1100)})
     other = "virtual_server 127.0.0.9 4001 {;protocol TCP;delay_loop 1;real_server 127.0.0.1 6000 {;TCP_CHECK {;};};};"
-    with (daemon.directory / "conf").open("a") as file:
+    with daemon.node.file.open("a") as file:
         file.write(other.replace(";", "\n"))
     with contextlib.ExitStack() as stack, socket.create_server(("127.0.0.1", 6000)) as healthy:
         for port in range(5000, 5010):
@@ -129,7 +120,9 @@ def test_1100_hung_servers_do_not_delay_the_check_of_another_service(daemon: Dae
         daemon.await_results(*["timeout"] * 1100)
 
 
-def test_galera_node_leaves_the_pool_while_desynced_or_donor_and_checks_abort_no_connection(daemon: Daemon, tmp_path) -> None:
+def test_galera_node_leaves_the_pool_while_desynced_or_donor_and_checks_abort_no_connection(
+    daemon: CheckingProxy, tmp_path
+) -> None:
     from pymysql import Connection
 
     def nodes_in_use() -> set[str]:

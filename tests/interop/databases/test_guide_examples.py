@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import subprocess
 from pathlib import Path
 
 import pymysql
@@ -11,7 +10,7 @@ import pytest
 
 from relevo.model.problem_kinds import Kind
 from tests.conftest import program
-from tests.interop.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres
+from tests.interop.databases.guide_rig import WritingClient, start_example, start_servers, write_postgres
 from tests.interop.databases.servers import LIMIT_S, PASSWORD, USER, Galera, Patroni, patroni_settings
 from tests.netns.maintenance_rig import VIP, DirectRoutingSite
 from tests.netns.server_roles import await_state
@@ -33,15 +32,13 @@ class GuidePatroni(Patroni):
 
 
 def test_clients_follow_a_patroni_switchover(tmp_path: Path) -> None:
-    with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(DirectRoutingSite(tmp_path, 2))
+    with DirectRoutingSite(tmp_path, 2) as rig:
         urls = [f"--{option}-client-urls=http://{ETCD}" for option in ("listen", "advertise")]
-        with rig.inside("client"):
-            stack.callback(stack.enter_context(subprocess.Popen([program("etcd"), *urls], cwd=tmp_path)).kill)
-        first, second = stack.enter_context(database_servers(rig, GuidePatroni))
+        rig.client.start([program("etcd"), *urls], cwd=tmp_path)
+        first, second = start_servers(rig, GuidePatroni)
         first.run("CREATE TABLE writes (value text)")
         start_example(rig, rig.nodes[0], "ebpf", "HTTP_GET")
-        client = stack.enter_context(contextlib.closing(WritingClient(rig, first.port, write_postgres)))
+        client = rig.enter_context(WritingClient(rig, first.port, write_postgres))
         client.await_writes(5, first.address)
         wait_until(lambda: first.switch_to(second), LIMIT_S, "Patroni switches over")
         client.await_writes(20, second.address)
@@ -64,7 +61,8 @@ def test_galera_sessions_survive_a_backup_lock_and_end_when_a_preferred_node_ret
         return session
 
     on_backups = Kind.SERVICE_ON_BACKUP_SERVERS
-    with DirectRoutingSite(tmp_path, 3) as rig, database_servers(rig, Galera) as (first, second, third):
+    with DirectRoutingSite(tmp_path, 3) as rig:
+        first, second, third = start_servers(rig, Galera)
         start_example(rig, rig.nodes[0], "ebpf", "MYSQL_CHECK")
         for server in (first, second):
             server.run("SET GLOBAL read_only = ON")

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
-from tests.conftest import program
-from tests.interop.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres, write_redis
+from tests.interop.databases.guide_rig import (
+    WritingClient,
+    prepare_writes,
+    start_example,
+    start_servers,
+    write_postgres,
+    write_redis,
+)
 from tests.interop.databases.servers import LIMIT_S, Postgres, Redis, Server
 from tests.netns.maintenance_rig import DirectRoutingSite, stop_without_notice
 from tests.netns.server_roles import await_state
@@ -42,19 +46,14 @@ def await_healthy(rig: DirectRoutingSite, primary: Server, client: WritingClient
 
 @pytest.mark.parametrize(("kind", "plane"), [(Postgres, "ebpf"), (Redis, "proxy")])
 def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path, kind: type[Server], plane: str) -> None:
-    with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(DirectRoutingSite(tmp_path, 2))
-        primary, other = servers = stack.enter_context(database_servers(rig, kind))
+    with DirectRoutingSite(tmp_path, 2) as rig:
+        primary, other = servers = start_servers(rig, kind)
         if kind is Postgres:
-            primary.run("CREATE TABLE writes (value text)")
-            for server in servers:
-                rules = server.data / "pg_hba.conf"
-                rules.write_text(f"host all postgres all trust\n{rules.read_text()}")  # SCRAM would slow the clients down
-                server.run("SELECT pg_reload_conf()")
+            prepare_writes(*servers)
         for node in rig.nodes:
             start_example(rig, node, plane, kind.keyword)
         write = write_postgres if kind is Postgres else write_redis
-        client = stack.enter_context(contextlib.closing(WritingClient(rig, primary.port, write)))
+        client = rig.enter_context(WritingClient(rig, primary.port, write))
         expected = [primary.address]
         await_healthy(rig, primary, client)
 
@@ -71,8 +70,7 @@ def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path
             if number == SWITCHOVERS // 2:  # both servers still pass
                 stop_without_notice(rig.nodes[0])
                 client.await_writes(20)
-                with rig.nodes[0].host.inside():
-                    subprocess.run([program("ip"), "link", "set", "eth0", "up"], check=True)
+                rig.nodes[0].host.ip("link set eth0 up")
                 start_example(rig, rig.nodes[0], plane, kind.keyword)
                 client.await_writes(20)
             other.follow(primary)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -12,7 +11,7 @@ from pg8000.native import Connection
 
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
-from tests.interop.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres
+from tests.interop.databases.guide_rig import WritingClient, prepare_writes, start_example, start_servers, write_postgres
 from tests.interop.databases.servers import LIMIT_S, Postgres
 from tests.netns.maintenance_rig import VIP, DirectRoutingSite
 from tests.support.site import Node
@@ -30,21 +29,20 @@ def read_postgres(sock: socket.socket, _value: str) -> Iterator[str]:
         yield connection.run("SELECT host(inet_server_addr()), count(*) FROM writes")[0][0]
 
 
-class Site:
+class WritersAndReadersSite(DirectRoutingSite):
     """Both nodes with the example, and one client of each service."""
 
-    def __init__(self, rig: DirectRoutingSite, stack: contextlib.ExitStack) -> None:
-        self._rig = rig
-        for node in rig.nodes:
-            start_example(rig, node, "ebpf", f" {READ_PORT} ")
-        self.writer = stack.enter_context(WritingClient(rig, WRITE_PORT, write_postgres))
-        self._reader = stack.enter_context(WritingClient(rig, READ_PORT, read_postgres))
+    def start_nodes_and_clients(self) -> None:
+        for node in self.nodes:
+            start_example(self, node, "ebpf", f" {READ_PORT} ")
+        self.writer = self.enter_context(WritingClient(self, WRITE_PORT, write_postgres))
+        self._reader = self.enter_context(WritingClient(self, READ_PORT, read_postgres))
 
     def expect(self, primary: Postgres, readable: Sequence[Postgres], *problems: tuple[int, Kind]) -> None:
         """Wait until both nodes use these servers and have only these problems, and the clients reach these servers."""
         addresses = sorted(server.address for server in readable)
         expected = [[primary.address], addresses], {(f"TCP {VIP}:{port}", kind) for port, kind in problems}
-        for node in self._rig.nodes:
+        for node in self.nodes:
             wait_until(lambda node=node: self._state(node) == expected, LIMIT_S, f"{node.name} has the state {expected}")
         self.writer.await_writes(5, primary.address)
         self._reader.await_writes(READS + 1)  # the first may have connected earlier
@@ -53,7 +51,7 @@ class Site:
 
     def expect_readers_without_a_primary(self, replicas: Sequence[Postgres]) -> None:
         def last_nodes() -> list[str]:
-            _, readers = self._rig.nodes[0].snapshot().balancer.services
+            _, readers = self.nodes[0].snapshot().balancer.services
             return [server.address for server in readers.servers if server.last_node and server.gets_connections]
 
         wait_until(lambda: last_nodes() == sorted(each.address for each in replicas), LIMIT_S, "the replicas stay in service")
@@ -66,15 +64,10 @@ class Site:
 
 
 def test_one_file_serves_writers_and_readers_through_switchovers_and_the_loss_of_all_replicas(tmp_path: Path) -> None:
-    with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(DirectRoutingSite(tmp_path, 3))
-        primary, *replicas = stack.enter_context(database_servers(rig, Postgres))
-        primary.run("CREATE TABLE writes (value text)")
-        for server in (primary, *replicas):
-            rules = server.data / "pg_hba.conf"
-            rules.write_text(f"host all postgres all trust\n{rules.read_text()}")  # SCRAM would slow the clients down
-            server.run("SELECT pg_reload_conf()")
-        site = Site(rig, stack)
+    with WritersAndReadersSite(tmp_path, 3) as site:
+        primary, *replicas = start_servers(site, Postgres)
+        prepare_writes(primary, *replicas)
+        site.start_nodes_and_clients()
         site.expect(primary, replicas)
         writers = [primary.address]
         degraded = (WRITE_PORT, Kind.SERVERS_DOWN)
@@ -96,7 +89,7 @@ def test_one_file_serves_writers_and_readers_through_switchovers_and_the_loss_of
             site.expect(primary, replicas)
 
             if number >= SWITCHOVERS - 3:  # each host is the primary once
-                hosts = [rig.hosts[replica.address] for replica in replicas]
+                hosts = [site.hosts[replica.address] for replica in replicas]
                 for host in hosts:
                     host.ip("link set eth0 down")
                 site.expect(primary, [primary], degraded, (READ_PORT, Kind.SERVICE_ON_BACKUP_SERVERS))

@@ -8,19 +8,18 @@ from __future__ import annotations
 import contextlib
 import socket
 import struct
-import subprocess
 from collections.abc import Iterator
 from ipaddress import ip_address
 from random import Random
 from typing import NamedTuple
 
 from relevo.firewall.ruleset import Chains
-from relevo.lab.namespaces import NetworkNamespaces
 from relevo.model import Endpoint
 from relevo.wire import tcp
 from relevo.wire.firewall.evaluate import ESTABLISHED, INVALID, NEW, NO_INTERFACE, Hook, Interface, Packet
 from relevo.wire.ip import IPV4_CHECKSUM_AT, IPV4_HEADER, IPV6_HEADER, internet_checksum, with_checksum
-from tests.conftest import program, shell
+from tests.conftest import program
+from tests.support.network import FORWARDING, Network
 
 PREFIXES = {4: ("10.0.0.", "10.1.0.", 24), 6: ("fd00::", "fd01::", 64)}
 """The networks of c0 and of s0. The router has address 1 in both."""
@@ -162,10 +161,8 @@ def router(version: int) -> Iterator[Router]:
         commands.append(f"address add {prefix}1/{length} dev {name}0 {'nodad' if version == 6 else ''}")
         commands += [f"neighbour add {prefix}{host} lladdr 02:00:00:00:00:09 dev {name}0" for host in (2, 3, 4)]
     with contextlib.ExitStack() as stack:
-        spaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
-        spaces.create("router")
-        stack.enter_context(spaces.inside("router"))
-        shell("sysctl net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1")
-        subprocess.run([program("ip"), "-batch", "-"], input="\n".join(("link set lo up", *commands)), text=True, check=True)
-        subprocess.run([program("nft"), "-f", "-"], input=SUPPORT, text=True, check=True)
+        host = stack.enter_context(Network()).add_host("router", FORWARDING | {"ipv6/conf/all/forwarding": 1})
+        host.ip(*commands)
+        host.run(program("nft"), "-f", "-", stdin=SUPPORT)
+        stack.enter_context(host.inside())
         yield Router(version, stack)

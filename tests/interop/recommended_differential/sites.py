@@ -22,10 +22,10 @@ from tests.interop.recommended_differential.clients import HTTP, REDIS, Clients
 from tests.interop.recommended_differential.scenario import Layout, Role, Service
 from tests.netns.provider_mock import ENDPOINT, SCRIPTS, Hetzner, number_of
 from tests.releases.builds import built_release
-from tests.support.daemon import LIMIT_S, count_servers_in_plane
+from tests.support.daemon import LIMIT_S, RELEVO, count_servers_in_plane
 from tests.support.network import IFF_UP, NO_ARP_FOR_LOOPBACK, SIOCSIFFLAGS, Host, kill_group
 from tests.support.processes import find_program
-from tests.support.site import VIP, Node, Site
+from tests.support.site import KEEPALIVED, VIP, Node, Site
 from tests.support.waiting import wait_until
 
 PREVIOUS_RELEASE: Final = "e974e48"
@@ -110,9 +110,6 @@ class ComparedSite(Site):
     def takeovers(self) -> int:
         return sum(node.log().count("Entering MASTER STATE") for node in self.nodes) - 1
 
-    def logs(self) -> str:
-        return "\n".join(f"-- {node.name}\n{node.log()}" for node in self.nodes)
-
     def start_services(self) -> None:
         raise NotImplementedError
 
@@ -178,12 +175,11 @@ class ComparedSite(Site):
 
     def start_daemon(self, node: Node) -> None:
         if self.relevo is None:
-            pid_files = ("-p", node.directory / "main.pid", "-r", node.directory / "vrrp.pid")
-            node.start_program(["keepalived", "-nlGP", "-f", node.file, *pid_files])
-            return
-        is_previous = node is self.roles.get(self.layout.previous_release)
-        source = built_release(PREVIOUS_RELEASE) if is_previous else self.relevo
-        node.program = ("env", "--unset=PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={source}", sys.executable, "-m", "relevo")
+            node.program = (*KEEPALIVED, "--vrrp")
+        else:
+            is_previous = node is self.roles.get(self.layout.previous_release)
+            source = built_release(PREVIOUS_RELEASE) if is_previous else self.relevo
+            node.program = ("env", "--unset=PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={source}", *RELEVO)
         node.start()
 
     def stop_daemon(self, node: Node) -> None:
@@ -196,24 +192,20 @@ class ComparedSite(Site):
     def fail_over(self, node: Node) -> None:
         """keepalived has no such command, so its operator restarts it."""
         if self.relevo:
-            self._command(node, "failover", "VI_1")
+            node.run("failover", "VI_1")
         else:
             self.restart_daemon(node)
 
     def begin_maintenance(self, node: Node) -> None:
         """keepalived has no such command, so its operator stops it."""
         if self.relevo:
-            self._command(node, "failover", "--keep")
+            node.run("failover", "--keep")
         else:
             node.stop()
 
     def read_status(self, _: Node) -> None:
         if self.relevo:
             self.reported_problems = {kind for node in self.nodes for kind in node.problems() or ()}
-
-    def _command(self, node: Node, *words: str) -> None:
-        done = node.command(*words)
-        assert done.returncode == 0, f"{done.stderr}\n{self.logs()}"
 
     # -- a service on a node --
 
