@@ -75,10 +75,7 @@ class SnmpHost:
         return (self.directory / f"{name}.log").read_text(errors="replace")
 
     def wait(self, condition: Callable[[], object], description: str) -> None:
-        try:
-            wait_until(lambda: bool(condition()), LIMIT_S, description)
-        except AssertionError as error:
-            raise AssertionError(f"{error}\n{self.log()[-4000:] if 'daemon' in self.processes else ''}") from None
+        wait_until(condition, LIMIT_S, lambda: f"{description}\n{self.log()[-4000:] if 'daemon' in self.processes else ''}")
 
     # -- the daemons -------------------------------------------------------------------------------------------
 

@@ -112,10 +112,8 @@ class VrrpPair(Site):
             lines = more
             if unicast:
                 lines += f"\nunicast_src_ip {node.address}\nunicast_peer {{\n{self.peer_of(node).address}\n}}"
-            addresses = "\n".join(vips)
-            node.file.write_text(
-                CONF.format(priority=priority, version=version, interval=interval, more=lines, addresses=addresses)
-            )
+            text = CONF.format(priority=priority, version=version, interval=interval, more=lines, addresses="\n".join(vips))
+            node.file.write_text(text)
         if ipv6:
             self.client.ip(f"address add {HOST_ADDRESS6.format(CLIENT_NUMBER)}/64 dev eth0 nodad")
             for node in self.nodes:

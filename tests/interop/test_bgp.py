@@ -203,7 +203,8 @@ def test_daemon_restart_does_not_reconfigure_bird(site: BgpSite) -> None:
     before = _reconfigured_at(site)
     site.node.kill()
     site.wait_for_route(False, 3, "after the daemon was killed")
-    site.start_node(site.node.file.read_text())
+    site.node.start()
+    site.node.wait_for(lambda snapshot: snapshot.pid)
     site.wait_for_route(True, 10, "after the restart")
     assert _reconfigured_at(site) == pytest.approx(before, abs=0.1)
 

@@ -168,11 +168,10 @@ class FaultEventSite(TapSite):
     # -- hosts -------------------------------------------------------------------------------------------------
 
     async def _build_nodes(self) -> None:
+        program = (self._keepalived, "--vrrp", "--log-detail") if self._keepalived else self.relevo
         for node, declared in self._cluster.nodes.items():
             await self._build(node, {link: (port.segment, port.addresses) for link, port in declared.interfaces.items()})
-            self.add_daemon(
-                self.hosts[node], "", (self._keepalived, "--vrrp", "--log-detail") if self._keepalived else self.relevo
-            )
+            self.add_daemon(self.hosts[node], address="", program=program)
             self._watch(node)
 
     async def _build(self, node: str, links: dict[str, tuple[str, Sequence[tuple[str, int]]]]) -> None:

@@ -237,17 +237,8 @@ class _HeartbeatSite(TapSite):
         self._stalled.discard(node)
 
     async def _relevo(self, node: str, *arguments: str) -> tuple[int, str]:
-        argv = [
-            *NORMAL_PRIORITY,
-            "nice",
-            "-n",
-            "-15",
-            *END_WITH_PARENT,
-            *RELEVO,
-            *arguments,
-            "--run-dir",
-            self.node(node).run_dir,
-        ]
+        prefix = (*NORMAL_PRIORITY, "nice", "-n", "-15", *END_WITH_PARENT)
+        argv = [*prefix, *RELEVO, *arguments, "--run-dir", self.node(node).run_dir]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         done = await asyncio.to_thread(subprocess.run, argv, **pipes, env=self._environment, timeout=TIMEOUT_S)
         return done.returncode, done.stdout
