@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from tests.interop.pair import CLIENT, NODE_NUMBERS, VrrpNode, VrrpPair
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, count_servers_in_plane
 from tests.support.waiting import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, save
@@ -188,6 +188,7 @@ def _add_load(pair: VrrpPair, backup: VrrpNode) -> None:
         daemon = Daemon(backup.host, pair.directory / "load")
         daemon.file.write_text(text)
         daemon.start()
+        wait_until(lambda: count_servers_in_plane(daemon.run_dir), 60, "the load's daemon has started")
     else:
         backup.file.write_text(backup.file.read_text() + text)
 
