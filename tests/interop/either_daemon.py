@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import program, shell
 from tests.support.daemon import RELEVO
-from tests.support.network import Host
+from tests.support.network import CurrentHost
 from tests.support.site import Node
 
 OWN, VIP = "10.4.0.1", "10.4.0.100"
@@ -28,17 +28,6 @@ def program_of(name: str, *keepalived_options: str) -> tuple[str, ...]:
 def keepalived_command_of(name: str) -> str:
     """Return the executable of "relevo" or "keepalived" that accepts keepalived's command line."""
     return str(Path(sys.executable).with_name("relevo-keepalived")) if name == "relevo" else program("keepalived")
-
-
-class CurrentHost(Host):
-    """The network namespace that the test is already in, such as that of ``lone_host``."""
-
-    def __init__(self) -> None:
-        self.name = "local"
-        self._processes = []
-
-    def inside(self) -> contextlib.AbstractContextManager[None]:
-        return contextlib.nullcontext()
 
 
 @contextlib.contextmanager
@@ -90,8 +79,7 @@ def start(request: pytest.FixtureRequest, host: None, tmp_path: Path) -> Iterato
     with local_node(tmp_path, program_of(request.param, "--vrrp")) as node:
 
         def start_with(text: str) -> Node:
-            node.file.write_text(text)
-            node.start()
+            node.start_with(text)
             return node
 
         yield start_with

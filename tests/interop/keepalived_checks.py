@@ -51,8 +51,7 @@ def keepalived_check_results(servers: Sequence[str], directory: Path) -> list[bo
         open(os.open(events, os.O_RDWR | os.O_NONBLOCK), "rb") as fifo,
         local_node(directory, program_of("keepalived", "--check", "--log-detail")) as node,
     ):
-        node.file.write_text(text)
-        node.start()
+        node.start_with(text)
         return _read_results(fifo.fileno(), node, servers)
 
 

@@ -188,8 +188,7 @@ class RouterSite(Site):
         self.router = self.enter_context(contextlib.closing(RoutingDaemon(self.router_host.inside)))
 
     def start_node(self, text: str) -> None:
-        self.node.file.write_text(text)
-        self.node.start()
+        self.node.start_with(text)
         self.node.wait_for(lambda snapshot: snapshot.pid)
 
     def set_router_carrier(self, is_present: bool) -> None:

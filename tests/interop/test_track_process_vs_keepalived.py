@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.interop.either_daemon import CurrentHost, local_node, program_of
+from tests.interop.either_daemon import local_node, program_of
 from tests.interop.tracker_cases import SCOPES, WEIGHTS, AdvertCapture, Case, configuration, kernel_reports_processes, settle
+from tests.support.network import CurrentHost
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.slow]
 

@@ -63,8 +63,7 @@ class _FaultSite(Site):
         if scenario.from_start:
             await self._run_fault(scenario.fault.apply)
         self._daemon = self.add_daemon(self.hosts["node"], scenario.address(INSIDE, NODE), relevo)
-        self._daemon.file.write_text(scenario.configuration())
-        self._daemon.start()
+        self._daemon.start_with(scenario.configuration())
         self._in_background(self._poll_health())
         await self._wait_until(lambda: any(verdict.has_started for verdict in record.verdicts), "the daemon has started")
         self._in_background(self._run_clients())

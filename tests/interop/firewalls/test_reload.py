@@ -55,8 +55,7 @@ def test_reloads_cause_no_failover_and_no_problem(plane, request, tmp_path):
         for node, priority, state in ((master, "150", "MASTER"), (backup, "100", "BACKUP")):
             commands = programs.node_commands("firewalld", [site.peer_of(node).address])
             firewalls.append(programs.start_firewalld(node.host, *commands))
-            node.file.write_text(CONF.replace("PLANE", plane).replace("PRIORITY", priority).replace("KEY", str(site.key)))
-            node.start()
+            node.start_with(CONF.replace("PLANE", plane).replace("PRIORITY", priority).replace("KEY", str(site.key)))
             node.wait_for_state(state)
         master.wait_for_servers(1)
         wait_until(lambda: not any(node.command("status").returncode for node in site.nodes), LIMIT_S, "all is well")
