@@ -5,7 +5,7 @@ import pytest
 from relevo.fsm.evidence import BACK_OFF_RESET_S, BACK_OFF_S
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import ReasonKind
-from relevo.node.vrrp.effects import OutdatedPrimaries, VipsHandedOver
+from relevo.node.vrrp.effects import InstanceChanged, OutdatedPrimaries, VipsHandedOver
 from relevo.node.vrrp.inputs import NeighboursListed, Standby, TrackersStalled
 from relevo.node.vrrp.resume_state import ResumeState
 from tests.sim.clusters import AT_ONCE_S, KEY, promote, with_heartbeats, with_local_service
@@ -75,6 +75,23 @@ def test_lost_carrier_is_tolerated_like_silence(seconds, master):
     cluster.set_link("a", up=True)
     assert cluster.run(6) == master
     assert bool(cluster.hosts["a"].events) == (master == "b")
+
+
+@pytest.mark.parametrize("cable", [False, True])
+@pytest.mark.parametrize(("seconds", "states"), [(2.4, ["MASTER"]), (5.0, ["FAULT", "BACKUP", "MASTER"])])
+def test_backup_does_not_preempt_while_its_lost_carrier_is_tolerated(seconds, states, cable):
+    cluster = with_heartbeats(cable=cable)
+    cluster.crash("a")
+    assert cluster.run(10) == "b"
+    cluster.boot("a")
+    cluster.run(1.5)
+    changes = cluster.record("a", InstanceChanged)
+    cluster.set_link("a", up=False)
+    cluster.run(seconds)
+    assert [span.holders for span in cluster.spans] == ["b"]
+    cluster.set_link("a", up=True)
+    assert cluster.run(6) == "a"
+    assert [change.state for change in changes] == states
 
 
 @pytest.mark.parametrize("priorities", [(100, 100), (100, 150), (150, 100)])

@@ -84,7 +84,7 @@ MAX_LEAVING_S: Final = 1.0
 class Actions:
     """One virtual router. ``own_address`` is the source of its adverts, and breaks ties of priority."""
 
-    def __init__(self, instance: VrrpInstance, own_address: str, *, grouped: bool = False) -> None:
+    def __init__(self, instance: VrrpInstance, own_address: str, *, grouped: bool = False) -> None:  # noqa: PLR0915 - only fields
         # Set by the node.
         self.instance = instance
         self.own_address = own_address
@@ -94,6 +94,7 @@ class Actions:
         self.plane_failed = False  # it cannot forward, and so has the last-resort priority
         self.service_failed = False  # the same for a script with ``passes_on all_nodes``, or for an unknown role
         self.hold_until = 0.0  # no takeover before this time (keepalived.conf(5), "vrrp_startup_delay")
+        self.lacks_carrier = False  # no takeover: the loss is still tolerated, so that it is not a fault yet
 
         # In every state.
         self.state = VrrpState.INIT
@@ -430,13 +431,16 @@ class Actions:
 
     def take_over_now(self, event: ImmediateTakeover, now: float) -> list[Effect]:
         """Take over without the skew time, because no other backup competes."""
-        if self._group_request_pending or self.awaits_fencing or now < self.hold_until:
+        if self._group_request_pending or self.awaits_fencing or self.lacks_carrier or now < self.hold_until:
             return []
         self._early_reason, self._outranks_master = event.reason, event.outranks_master
         return self._take_over(now)
 
     def on_master_down(self, _: object, now: float) -> list[Effect]:
         """Take over, unless heartbeats give a reason to wait."""
+        if self.lacks_carrier:
+            self._await_master(now)  # as after a recovery from FAULT
+            return []
         is_silent = not (self._resigned_master or self._preempt_reason)
         if self.awaits_fencing or (self.tolerates_silence and is_silent):
             self._await_master(now)

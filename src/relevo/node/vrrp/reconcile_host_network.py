@@ -99,6 +99,7 @@ class NetworkReconciler:
                 self._routers.arm(router)
         for router in context.routers.values():
             router.address_failures.observe(network)
+            router.machine.lacks_carrier = self.link_delays.tolerates_lost_carrier(router.instance.interface)
             self._announcements.link_changed(router, previous, network, now)
 
     def _link_failed(self, failure: inputs.LinkFailed, now: float) -> list[Effect]:
@@ -326,6 +327,7 @@ class LinkDelays:
 
     def __init__(self) -> None:
         self._delays: dict[str, LinkDelay] = {}
+        self._tolerant: set[str] = set()  # the interfaces whose delay is not configured, but follows from ``directors``
         self._pending: dict[str, tuple[float, Link]] = {}  # when the change takes effect, and the link's new state
 
     def configure(self, configuration: Configuration) -> None:
@@ -336,6 +338,11 @@ class LinkDelays:
                 down_s[instance.interface] = min(tolerated_s, down_s.get(instance.interface, tolerated_s))
         self._delays = {name: LinkDelay(name, seconds, up_s=0.0) for name, seconds in down_s.items()}
         self._delays |= {delay.interface: delay for delay in configuration.link_delays}
+        self._tolerant = down_s.keys() - {delay.interface for delay in configuration.link_delays}
+
+    def tolerates_lost_carrier(self, interface: str) -> bool:
+        """Whether an interface has no carrier, and counts as up only because of ``directors``."""
+        return interface in self._tolerant and interface in self._pending
 
     @property
     def deadline(self) -> float | None:
