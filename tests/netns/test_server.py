@@ -63,6 +63,8 @@ def test_drain_keeps_connections_and_sends_new_ones_to_other_servers(cluster: Cl
 @pytest.mark.usefixtures("namespaces")
 @on_backends("namespaces")
 def test_drain_under_load_fails_no_request(cluster: Cluster) -> None:
+    if cluster.backend.name != "namespaces":
+        pytest.skip("wrk has one address, which the loopback backend does not route")
     served_client(cluster, 15)
     with cluster.backend.inside(cluster.topology.client), netlink() as ip:  # replies to this address return via the director
         source = cluster.backend.client_address(0)
