@@ -53,12 +53,8 @@ GROUPS: Final = (
     Group("ipvs", ("tests/uml",), parts=3, reads=("docs/guides",)),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2),
     # These tests download packages, which a process with its own network namespace cannot do.
-    Group(
-        "system",
-        ("tests/system", "tests/platforms", "tests/test_package.py"),
-        beside="test_init_and_join or test_changes_with_sudo or test_ansible",
-        reads=MANUAL,
-    ),
+    Group("system", ("tests/system",), beside="test_init_and_join", reads=MANUAL),
+    Group("packages", ("tests/platforms", "tests/test_package.py"), beside="test_python_versions or test_package", reads=MANUAL),
     Group(
         "kernels",
         (
