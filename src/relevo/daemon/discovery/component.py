@@ -69,9 +69,8 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._declared = Configuration()  # as in the file, without discovered servers
-        self._servers = (
-            daemon.state.load(StateName.DISCOVERED, msgspec.json.Decoder(StoredServers).decode, _intact_services) or {}
-        )
+        decode = msgspec.json.Decoder(StoredServers).decode
+        self._servers = daemon.state.load(StateName.DISCOVERED, decode, _intact_services) or {}
         self._discovered = DiscoveredServers(self._servers)
         self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
         self._with_host_names: set[Source] = set()  # the commands whose output has ever had a host name

@@ -105,9 +105,8 @@ class PendingAlerts:
 
     def recover(self) -> None:
         """Send the alerts that a previous run left in the queue, or in the supervisor's file."""
-        self._unsaved = (
-            self._state.load(StateName.UNSAVED_QUEUE, msgspec.json.Decoder(dict[str, str]).decode, intact_strings) or {}
-        )
+        decode = msgspec.json.Decoder(dict[str, str]).decode
+        self._unsaved = self._state.load(StateName.UNSAVED_QUEUE, decode, intact_strings) or {}
         suffixes: set[str] = set()
         with contextlib.suppress(OSError):
             suffixes = {os.path.splitext(name)[1] for name in os.listdir(self._directory)}

@@ -374,11 +374,8 @@ class Actions:
             self._preempt_reason = None
             effects: list[Effect] = [Log(line)] if line else []
             effects += self._stay_backup(received, now)
-            if self.preemption.waiting in (
-                PreemptionWait.TRACKER,
-                PreemptionWait.CHECKS,
-            ):  # a result must not start the wait again
-                self._postponed_preemption_at = due
+            if self.preemption.waiting in (PreemptionWait.TRACKER, PreemptionWait.CHECKS):
+                self._postponed_preemption_at = due  # a result must not start the wait again
             return effects
         # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.
         if self._postponed_preemption_at is not None:
