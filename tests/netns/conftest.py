@@ -52,12 +52,6 @@ def run_relevo(cluster: Cluster, director: Host, *words: str, check: bool = Fals
     return subprocess.run(argv, capture_output=True, text=True, check=check, timeout=60)
 
 
-def daemon_command(directory: Path) -> list[str]:
-    """Return the command line of a daemon whose file ``conf``, run directory and state directory are in ``directory``."""
-    files = ["-f", str(directory / "conf"), "--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
-    return [sys.executable, "-m", "relevo", "run", "-l", *files]
-
-
 def addresses_of(cluster: Cluster, host: Host) -> set[str]:
     with cluster.backend.inside(host), netlink() as ip:
         return {str(each.get_attr("IFA_ADDRESS")) for each in ip.get_addr(family=socket.AF_INET)}

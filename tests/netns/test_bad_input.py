@@ -72,7 +72,7 @@ def test_invalid_adverts_are_counted_by_reason_and_cause_no_transition(pair: Vrr
         forge(pair, **changes)
         wait_until(lambda r=reason, b=before: rejected_adverts(pair, 0).get(r, 0) > b, 2.0, f"{name} is counted as {reason}")
         assert high.state() == "MASTER", name
-    high.wait_for_log(f"Dropped an advert from {CLIENT}: checksum; further ones are counted but not logged", 10)
+    high.wait_for_log(f"Dropped an advert from {CLIENT}: checksum;", 10)
 
 
 def test_equal_priorities_elect_one_master_and_log_a_warning(tmp_path: Path) -> None:

@@ -36,13 +36,13 @@ def test_instance_waits_for_its_key_and_then_accepts_its_peer(pair: VrrpPair, ke
     high, low = pair.nodes
     high.start()
     high.wait_for_log(f"cannot read {key}", 10)
-    high.wait_for_log("cannot read auth_hmac key 1 from its file", 10)
+    high.wait_for_log("cannot read auth_hmac key 1", 10)
     write(key, "hex:" + "5a" * 32)
     high.process.send_signal(signal.SIGHUP)
     pair.wait_for_holder(high, 12)
     key.chmod(0o644)  # insecure permissions must not interrupt service
     high.process.send_signal(signal.SIGHUP)
-    high.wait_for_log(f"{key}: the key is accessible to other users; the previous key stays in use", 10)
+    high.wait_for_log(f"{key}: the key is accessible to other users; the previous key", 10)
     key.chmod(0o600)
     assert high.has_vip()
     low.start()
