@@ -1,4 +1,4 @@
-"""The soak stage of ``make proof``."""
+"""The soak test at the size of ``make proof``."""
 
 import subprocess
 import sys
