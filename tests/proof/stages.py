@@ -33,7 +33,8 @@ MANUAL: Final = ("docs", "README.md", "CHANGELOG.md", "SECURITY.md")
 GROUPS: Final = (
     Group("unit", ("tests", "tests/interop/command_lines"), processes=3),
     Group("simulation", ("tests/sim",), processes=2, parts=2),
-    Group("netns", ("tests/netns", "tests/releases"), processes=4, parts=2, reads=("docs/guides",)),
+    # The histories wait for minutes, and need almost no CPU time.
+    Group("netns", ("tests/netns", "tests/releases"), processes=4, parts=2, beside="change_histories", reads=("docs/guides",)),
     Group("interop", ("tests/interop",), processes=4, reads=("docs/guides",)),
     # These groups measure times, so they have the host to themselves.
     Group("changes", ("tests/netns/test_verified_changes.py",)),
