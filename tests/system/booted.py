@@ -79,7 +79,7 @@ class BootedSystem:
 
     def _await_boot(self) -> None:
         def has_booted() -> bool:
-            assert self._process.poll() is None, "the system exited during boot"
+            assert self.is_running, "the system exited during boot"
             return self._state() in ("running", "degraded")
 
         def describe() -> str:
@@ -87,6 +87,10 @@ class BootedSystem:
             return f"systemd has booted; its state is {self._state()}\n{jobs}"
 
         wait_until(has_booted, BOOT_S, describe, interval_s=0.2)
+
+    @property
+    def is_running(self) -> bool:
+        return self._process.poll() is None
 
     def init_pid(self) -> str:
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()

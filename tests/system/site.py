@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import logging
 import subprocess
 import tempfile
 from pathlib import Path
@@ -19,6 +20,7 @@ from tests.system.booted import BootedSystem
 from tests.system.network import VIP, GuideNetwork
 from tests.system.terminal import LIMIT_S, Terminal
 
+LOG: Final = logging.getLogger(__name__)
 FILE: Final = "/etc/keepalived/keepalived.conf"
 OPERATOR: Final = "anna"
 ADD_OPERATOR: Final = f"useradd --create-home --shell /bin/bash --groups sudo {OPERATOR}"
@@ -46,6 +48,11 @@ class BootedNode(BootedSystem):
     def crash(self) -> None:
         self.run(f"ip link set {self.interface} down")
         self.close()
+
+    def log_journal(self) -> None:
+        """pytest shows this after a failure."""
+        if self.is_running:
+            LOG.warning("%s:\n%s", self.name, self.run("journalctl -u 'relevo*' -n 40 -o short-precise --no-hostname"))
 
     def configure(self, text: str) -> None:
         self.run("mkdir -p /etc/keepalived")
@@ -102,6 +109,7 @@ class BootedSite(GuideNetwork):
             (root / "etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
             node = self.node_type(self, root, number, f"{prefix}{number}")
             self.callback(node.close)
+            self.callback(node.log_journal)
             self.nodes.append(node)
         return self.nodes
 

@@ -407,7 +407,7 @@ def test_connections_survive_on_ipvs(image, name):
     modules = "overlay veth bridge nf_conntrack ip_tables ip6_tables"  # a booted system cannot load them
     prepare = f'modprobe -a {modules} && mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec "$@"'
     ran = run_with_ipvs(["sh", "-c", prepare, "sh", "env", f"{IMAGE_VARIABLE}={image}", "RELEVO_FULL=1", *PYTEST, test])
-    assert (ran.status, "1 passed" in ran.output) == (0, True), ran.output[-9000:]
+    assert (ran.status, "1 passed" in ran.output) == (0, True), ran.output[-20000:]
 
 
 def test_mistakes_and_interruptions_leave_the_hosts_as_they_were(site):
