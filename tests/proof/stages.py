@@ -51,7 +51,7 @@ GROUPS: Final = (
         beside="ipvs or another_kernel",
         reads=("README.md", "docs/guides"),
     ),
-    Group("ipvs", ("tests/uml",), parts=3, reads=("docs/guides",)),
+    Group("ipvs", ("tests/uml",), parts=4, reads=("docs/guides",)),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2),
     # These tests download packages, which a process with its own network namespace cannot do.
     Group("system", ("tests/system",), beside="test_init_and_join", reads=MANUAL),
