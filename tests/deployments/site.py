@@ -162,7 +162,8 @@ class DeploymentSite(Site):
 
     def start(self) -> None:
         self.unset("advert_int")
-        if self.has("virtual_server") and self.node_type is Node:
+        has_plane = self.has("virtual_server") and self.node_type is MachineNode
+        if has_plane:
             self.set("global_defs", "data_plane", self.plane)
         self.set("virtual_server", "delay_loop", self.delay_loop_s)
         for keyword, value in CHECK_TIMERS.items():
@@ -173,6 +174,8 @@ class DeploymentSite(Site):
             if self.has("nopreempt"):  # the order of the starts decides the election
                 self.nodes[0].wait_for_state("MASTER")
         self.wait_for_election()
+        if has_plane:
+            assert {node.snapshot().balancer.plane for node in self.nodes} == {self.plane}
 
     def master(self) -> Node:
         (master,) = (node for node in self.nodes if node.state() == "MASTER")
