@@ -107,12 +107,12 @@ def test_nodes_that_recover_together_hold_an_election(delay_s):
 
 def test_master_that_is_not_among_the_directors_keeps_the_vip():
     nodes = with_local_service("one_node", "a")
-    stranger = nodes.add_host("c", "10.0.0.3")
-    stranger.start(compiled(vrrp_instance(100)))
+    other_router = nodes.add_host("c", "10.0.0.3")
+    other_router.start(compiled(vrrp_instance(100)))
     nodes.report("a", 0)
     nodes.run(10)
     nodes.report("b", 1)
-    assert (nodes.run(10), stranger.has(VIP)) == ("", True)
+    assert (nodes.run(10), other_router.has(VIP)) == ("", True)
 
 
 def test_notify_scripts_of_the_previous_master_keep_the_skew_time():

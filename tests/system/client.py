@@ -45,7 +45,7 @@ def request(network: GuideNetwork, address: str = VIP, port: int = 80) -> None:
 
 @contextlib.contextmanager
 def surviving_connections(network: GuideNetwork) -> Iterator[list[Connection]]:
-    """Open connections that must outlast the block. Half of them send data during it, and the others are idle."""
+    """Open connections that must survive the block. Half of them send data during it, and the others are idle."""
     held = [Connection(network, timeout_s=HELD_TIMEOUT_S) for _ in range(HELD)]
     active = itertools.cycle(held[: HELD // 2])
     with counting_results(lambda: next(active).echo()) as results:
