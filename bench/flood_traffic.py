@@ -46,8 +46,8 @@ from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.lab.topology import plan_topology
 from relevo.model import Endpoint
 from relevo.wire.arp import ETHERTYPE
-from relevo.wire.cluster import ipvs_sync
 from relevo.wire.ip import internet_checksum
+from relevo.wire.sync import ipvs_sync
 
 VIP = "192.168.6.240"
 WEB = Endpoint(VIP, 80)

@@ -29,7 +29,7 @@ from tests.support.waiting import wait_until
 
 from bench.local_service import SETTLE_S, cpu_time_s, processes_of, running
 from bench.measure import print_table
-from relevo.wire.cluster.heartbeat import PORT as HEARTBEAT_PORT
+from relevo.wire.heartbeat import PORT as HEARTBEAT_PORT
 
 CLIENTS = 1000
 AGE_S = 2.0

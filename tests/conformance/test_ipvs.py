@@ -33,9 +33,9 @@ from relevo.planes.ipvs.convert import METHODS, PROTOCOLS
 from relevo.planes.ipvs.groups import mark_rules
 from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.planes.ipvs.plane import IpvsPlane
-from relevo.wire.cluster import ipvs_sync
 from relevo.wire.firewall.nftables_marks import Chain
 from relevo.wire.netlink.ipvs_netlink import Daemon, DaemonState
+from relevo.wire.sync import ipvs_sync
 from tests.conformance.ending import KernelEndingSuite
 from tests.conformance.host_setups import HostSetup, HostSuite
 from tests.conformance.ipvs_director import IpvsDirector

@@ -10,8 +10,8 @@ import pytest
 from relevo.planes.ebpf.layout import TcpState
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.ebpf.sync.sync_import import SyncImport
-from relevo.wire.cluster import ipvs_sync
-from relevo.wire.cluster.ipvs_sync import Entry
+from relevo.wire.sync import ipvs_sync
+from relevo.wire.sync.ipvs_sync import Entry
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, PORT, SERVER, SERVER_PORT, VIRTUAL
 
 ALL = 1 << 30

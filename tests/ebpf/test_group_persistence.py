@@ -19,7 +19,7 @@ from relevo.planes.ebpf.layout import SettingFlag
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.ebpf.sync.sync_import import SyncImport
 from relevo.planes.ebpf.table import Table
-from relevo.wire.cluster.ipvs_sync import Entry
+from relevo.wire.sync.ipvs_sync import Entry
 from tests.ebpf.packets import CLIENT, REDIRECT, SECOND, SERVER, VIRTUAL, Director, from_client, ip
 from tests.ebpf.sync_entries import exported, receive
 

@@ -10,7 +10,7 @@ from relevo.model import Forwarding, Protocol
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.ebpf.sync.sync_import import SyncImport
-from relevo.wire.cluster.ipvs_sync import INACTIVE, TEMPLATE
+from relevo.wire.sync.ipvs_sync import INACTIVE, TEMPLATE
 from tests.ebpf.packets import CLIENT_PORT, SECOND, SERVER, Director, server
 from tests.ebpf.sync_entries import entry, exported, families, receive
 

@@ -14,7 +14,7 @@ from relevo.planes.ebpf.layout import port_from_network
 from relevo.planes.ebpf.service_index import port_blocks
 from relevo.planes.ebpf.sync.sync_import import SyncImport
 from relevo.planes.ebpf.table import Table
-from relevo.wire.cluster.ipvs_sync import INACTIVE, TEMPLATE
+from relevo.wire.sync.ipvs_sync import INACTIVE, TEMPLATE
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, SECOND, SERVER, VIRTUAL, Director
 from tests.ebpf.port_range_services import configure, ports, send, service
 from tests.ebpf.sync_entries import entry, receive

@@ -18,8 +18,8 @@ from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState
 from relevo.planes.ebpf.sync import sync_export
 from relevo.planes.ebpf.sync.sync_daemon import BEHIND, OVERRUN, SyncDaemon
-from relevo.wire.cluster import ipvs_sync
-from relevo.wire.cluster.sync_messages import Hello, Message, ResyncEnd, authenticate, verify
+from relevo.wire.sync import ipvs_sync
+from relevo.wire.sync.sync_messages import Hello, Message, ResyncEnd, authenticate, verify
 from tests.ebpf.packets import Director, syn
 from tests.ebpf.sync_entries import entry
 from tests.support.daemon import write_key

@@ -16,7 +16,7 @@ from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, pac
 from relevo.planes.ebpf.ring_buffer import SYNC_ENTRY, RingBuffer
 from relevo.planes.ebpf.sync.sync_import import GRACE_S, NO_ROOM, SUPERSEDED, UNSUITABLE, GracePeriod, SyncImport
 from relevo.planes.sync_transitions import Phase
-from relevo.wire.cluster.ipvs_sync import IMPORTED, INACTIVE, Entry, Fullnat
+from relevo.wire.sync.ipvs_sync import IMPORTED, INACTIVE, Entry, Fullnat
 from tests.ebpf.packets import (
     CLIENT_PORT,
     LOCAL,

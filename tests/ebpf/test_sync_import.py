@@ -14,8 +14,8 @@ from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, por
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.ebpf.sync import sync_import
 from relevo.planes.ebpf.sync.sync_import import NO_ROOM, NO_SERVER, SUPERSEDED, UNSUITABLE, SyncImport
-from relevo.wire.cluster import ipvs_sync
-from relevo.wire.cluster.ipvs_sync import INACTIVE, TEMPLATE, Entry
+from relevo.wire.sync import ipvs_sync
+from relevo.wire.sync.ipvs_sync import INACTIVE, TEMPLATE, Entry
 from tests.ebpf.packets import (
     CLIENT_PORT,
     REDIRECT,

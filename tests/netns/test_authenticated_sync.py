@@ -10,8 +10,8 @@ import pytest
 
 from relevo.lab.client import still_alive
 from relevo.lab.cluster import Cluster
-from relevo.wire.cluster import ipvs_sync
-from relevo.wire.cluster.sync_messages import Message, ResyncRequest, authenticate
+from relevo.wire.sync import ipvs_sync
+from relevo.wire.sync.sync_messages import Message, ResyncRequest, authenticate
 from tests.netns.conftest import FILES, StartExample, run_relevo, state_of, wait_for_log, wait_for_state
 from tests.netns.example_cluster import WEB, served_client, sync
 from tests.support.waiting import wait_until

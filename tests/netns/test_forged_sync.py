@@ -14,7 +14,7 @@ import pytest
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import still_alive
 from relevo.lab.cluster import Cluster
-from relevo.wire.cluster import ipvs_sync
+from relevo.wire.sync import ipvs_sync
 from tests.netns.conftest import build, example_with, run_all, state_of, wait_for_state
 from tests.netns.example_cluster import WEB, served_client, sync
 from tests.support.forged_sync import SYNC_ID, forged_entry

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from relevo.planes.ipvs import kernel
-from relevo.wire.cluster import ipvs_sync
 from relevo.wire.netlink.ipvs_netlink import DaemonState
+from relevo.wire.sync import ipvs_sync
 from tests.netns.conftest import require_plane
 from tests.support.network import FORWARDING
 from tests.support.site import Site

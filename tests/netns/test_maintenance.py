@@ -17,9 +17,9 @@ from relevo.api.client import send_request
 from relevo.cli import server as cli
 from relevo.errors import ControlError
 from relevo.model import ServerMode
+from relevo.node.cluster import hello
+from relevo.node.cluster.cluster_command import is_command_message
 from relevo.observe.event_history import EventKind
-from relevo.wire.cluster import hello
-from relevo.wire.cluster.cluster_command import is_command_message
 from tests.netns.maintenance_rig import DOWNLOAD, REQUEST, DirectRoutingSite, orders, stop_without_notice
 from tests.support.daemon import LIMIT_S
 from tests.support.site import Node

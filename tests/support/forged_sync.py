@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 
 from relevo.planes.ebpf.layout import TcpState
-from relevo.wire.cluster import ipvs_sync
+from relevo.wire.sync import ipvs_sync
 from tests.netns.example_cluster import WEB
 
 SYNC_ID = 51

@@ -22,9 +22,9 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import Attachment, AttachmentChanged
 from relevo.model.subject import SubjectKind, owners
 from relevo.model.vrrp import AddressProvider
+from relevo.node.cluster.hello import MAX_NAME, truncate
 from relevo.node.vrrp.effects import InstanceChanged, SecondMasterEnded
 from relevo.severity import Severity
-from relevo.wire.cluster.hello import MAX_NAME, truncate
 
 STARTS_AT_ONCE: Final = 4
 _NOT_ATTACHED: Final = 1

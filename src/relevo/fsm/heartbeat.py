@@ -32,8 +32,8 @@ from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
-from relevo.wire.cluster import heartbeat
-from relevo.wire.cluster.heartbeat import HeartbeatMessage, InstanceStatus
+from relevo.wire import heartbeat
+from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus
 
 HEARTBEAT_INTERVAL_S: Final = 0.1
 """Seconds between heartbeats to a peer that has sent a heartbeat itself."""

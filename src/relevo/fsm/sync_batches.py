@@ -14,7 +14,7 @@ from collections import OrderedDict
 from itertools import islice
 from typing import Final
 
-from relevo.wire.cluster.sync_messages import MAX_MISSING
+from relevo.wire.sync.sync_messages import MAX_MISSING
 
 MAX_UNACKED: Final = 4096
 """Maximum number of unacknowledged batches that a sender keeps: 6 MB on Ethernet, or 2.5 s of a resync."""

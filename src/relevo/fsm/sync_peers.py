@@ -52,7 +52,7 @@ from relevo.fsm.sync_states import (
     Symbol,
     SyncComplete,
 )
-from relevo.wire.cluster.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
+from relevo.wire.sync.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
 
 HELLO_S: Final = 1.0
 OVERDUE_S: Final = 1.5

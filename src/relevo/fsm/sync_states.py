@@ -6,7 +6,7 @@ import enum
 
 import msgspec
 
-from relevo.wire.cluster.sync_messages import Message
+from relevo.wire.sync.sync_messages import Message
 
 
 class State(enum.StrEnum):

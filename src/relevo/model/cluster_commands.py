@@ -119,7 +119,7 @@ class ReadOverrides(msgspec.Struct, frozen=True, array_like=True, tag="overrides
 
 
 class ShareConnections(msgspec.Struct, frozen=True, array_like=True, tag="connections"):
-    """Change the receiver's copy of the master's connections on a VIP (``wire.cluster.shared_connections``).
+    """Change the receiver's copy of the master's connections on a VIP (``wire.sync.shared_connections``).
 
     The ``number`` 0 replaces the copy. Any other number must follow the previous one.
     """

@@ -17,8 +17,8 @@ from relevo.model.readiness import LocalService, LocalServiceState
 from relevo.model.reason import Reason
 from relevo.model.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.hello import MAX_NAME, truncate
 from relevo.node.cluster.local_service import local_service
-from relevo.wire.cluster.hello import MAX_NAME, truncate
 
 
 class Role(enum.StrEnum):

@@ -9,9 +9,9 @@ from msgspec.structs import asdict, replace
 
 from relevo.fsm.heartbeat import PeerLiveness
 from relevo.model.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
+from relevo.node.cluster.hello import Hello
 from relevo.node.cluster.hello_exchange import HelloSender
 from relevo.node.cluster.peer_table import PeerTable
-from relevo.wire.cluster.hello import Hello
 
 
 def unreachable_peers(table: PeerTable, offset: float) -> tuple[UnreachableDirectorSnapshot, ...]:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from relevo.fsm.heartbeat import HeartbeatMachine, PeerLiveness, SendHeartbeat
 from relevo.model.configuration import Directors
 from relevo.sim.lan import Simulation
-from relevo.wire.cluster.heartbeat import InstanceStatus
+from relevo.wire.heartbeat import InstanceStatus
 
 
 class _Settings(NamedTuple):

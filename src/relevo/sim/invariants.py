@@ -24,7 +24,7 @@ from relevo.sim.cluster import Cluster, VirtualRouter
 from relevo.sim.fault_events import Event, Fault
 from relevo.sim.fault_injection import SimulatedCluster
 from relevo.sim.lan import LATENCY_S
-from relevo.wire.cluster.heartbeat import MAX_INSTANCES
+from relevo.wire.heartbeat import MAX_INSTANCES
 
 # -- the rules ---------------------------------------------------------------------------------------------------------
 

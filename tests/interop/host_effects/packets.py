@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from relevo.wire.cluster import sync_notice
+from relevo.wire.sync import sync_notice
 from tests.interop.host_effects.sites import CLIENT, CLIENT_SIDE, SERVER_SIDE, SERVERS
 from tests.support.network import Host
 

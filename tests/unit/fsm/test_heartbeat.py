@@ -18,8 +18,9 @@ from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
-from relevo.wire.cluster import heartbeat, sign_and_verify
-from relevo.wire.cluster.heartbeat import HeartbeatMessage, InstanceStatus
+from relevo.node.cluster import hello_datagram
+from relevo.wire import heartbeat, signature
+from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus
 
 A, B, KEY = "192.0.2.1", "192.0.2.2", b"k" * 32
 MASTER = (InstanceStatus(1, A, 150, master=True),)
@@ -250,7 +251,7 @@ def test_heartbeats_with_wrong_or_no_key_are_rejected(key):
 
 
 def test_heartbeat_is_not_accepted_as_hello():
-    assert sign_and_verify.decode(Pair().run(0.01).sent_by_a[0], KEY, A, B) == "another key"
+    assert hello_datagram.decode(Pair().run(0.01).sent_by_a[0], KEY, A, B) == "another key"
 
 
 @given(st.floats(), st.floats(), st.floats(0, 1e9) | st.floats(2e11, allow_nan=False))
@@ -276,7 +277,7 @@ def test_arbitrary_bytes_are_rejected_without_exception(body):
 def test_heartbeat_with_extra_fields_of_later_release_is_decoded():
     status = [1, A, 150, True, False, "", None, None, "", False, None, 0.0, None, None, False, "new"]
     body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [status], "new"])
-    message = sign_and_verify.sign(body, KEY, A, f"{B}:{heartbeat.PORT}")
+    message = signature.sign(body, KEY, A, f"{B}:{heartbeat.PORT}")
     assert heartbeat.decode(message, KEY, A, B) == HeartbeatMessage(1.0, 2.0, 0.0, True, False, MASTER)
 
 

@@ -26,7 +26,7 @@ from relevo.fsm.sync_states import (
     Symbol,
     SyncComplete,
 )
-from relevo.wire.cluster.sync_messages import MAX_MISSING, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
+from relevo.wire.sync.sync_messages import MAX_MISSING, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
 from tests.unit.fsm.transition_coverage import assert_table_is_covered
 
 US, THEM = b"ourselve", b"themselv"

@@ -8,11 +8,12 @@ from relevo.model import Endpoint
 from relevo.model.cluster_commands import ShareConnections, SharingRefusal
 from relevo.model.ended_connections import SequenceNumbers
 from relevo.model.local_connections import LocalConnection, ResetScope
+from relevo.node.cluster import cluster_command
 from relevo.node.local_connections import replication
 from relevo.node.local_connections.connection_table import MAX_DRIFT_BYTES, MAX_MEASUREMENTS, ConnectionTable
 from relevo.node.local_connections.replication import MAX_AGE_S, ReceivedRecords, SentRecords
-from relevo.wire.cluster import cluster_command, shared_connections
 from relevo.wire.netlink.sock_diag import socket_id_of
+from relevo.wire.sync import shared_connections
 from tests.scale import seeds
 from tests.unit.config.compile_shortcuts import compiled, messages
 

@@ -13,8 +13,8 @@ from relevo.model.snapshot import (
     VrrpSnapshot,
     WorkerSnapshot,
 )
+from relevo.node.cluster.hello import MAX_NAME, truncate
 from relevo.observe.cluster_nodes import cluster_nodes
-from relevo.wire.cluster.hello import MAX_NAME, truncate
 from tests.unit.observe.hello_snapshots import PEER, SILENT, hellos
 from tests.unit.observe.snapshots import BEHIND, MISSING, NOW, instance, node, router, server, service
 

@@ -5,13 +5,13 @@ from msgspec.structs import asdict, astuple, fields
 from relevo.model import GarpPolicy, Tracked, TrackerKind, VirtualAddress, snapshot
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.snapshot import DirectorPeerSnapshot, DroppedSnapshot, InstanceSnapshot, UnreachableDirectorSnapshot
+from relevo.node.cluster.hello import Hello
 from relevo.node.cluster.hello_exchange import HelloSender
 from relevo.node.cluster.peer_table import Peer, PeerTable
 from relevo.node.vrrp.router import DroppedAdvert
 from relevo.observe.cluster_snapshot import members, unreachable_peers
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.wire.bfd import SessionState
-from relevo.wire.cluster.hello import Hello
 from tests.unit.node.vrrp.simulated_host import PEER, bfd_packet, instance, receive_advert, started, wait, with_session
 from tests.unit.observe.distinct_values import DistinctValues
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from relevo.wire.cluster.ipvs_sync import Entry
 from relevo.wire.netlink import attribute
+from relevo.wire.sync.ipvs_sync import Entry
 from relevo.wire.vrrp import AUTH_PASS, Advert
 
 CAPTURED = bytes.fromhex(

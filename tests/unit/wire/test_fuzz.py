@@ -27,8 +27,6 @@ from relevo.model.routes import NextHop, Route, Rule
 from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
 from relevo.wire import ah, netlink, vrrp
 from relevo.wire.certificate import NAMELESS, decode
-from relevo.wire.cluster import ipvs_sync, sync_messages
-from relevo.wire.cluster.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
 from relevo.wire.firewall import nftables
 from relevo.wire.ip import decode_ipv4, internet_checksum
 from relevo.wire.ipc_framing import InvalidMessage
@@ -45,6 +43,8 @@ from relevo.wire.netlink import (
     xfrm,
 )
 from relevo.wire.netlink.ipvs_netlink import Destination, Method, Service, ServiceId
+from relevo.wire.sync import ipvs_sync, sync_messages
+from relevo.wire.sync.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
 from tests.fuzzing import COUNT, corrupted
 from tests.unit.wire.sample_messages import CAPTURED, ENTRIES, GOLDEN, certificate, der
 from tests.unit.wire.sample_messages import OUT as POLICY

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from relevo.wire.cluster import ipvs_sync
-from relevo.wire.cluster.ipvs_sync import Entry, SyncDropReason, assemble, decode, encode
+from relevo.wire.sync import ipvs_sync
+from relevo.wire.sync.ipvs_sync import Entry, SyncDropReason, assemble, decode, encode
 from tests.unit.wire.sample_messages import CAPTURED, ENTRIES, at
 
 CONNECTION = Entry(

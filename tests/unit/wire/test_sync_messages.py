@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.wire.cluster import ipvs_sync, sync_messages
-from relevo.wire.cluster.sync_messages import (
+from relevo.wire.sync import ipvs_sync, sync_messages
+from relevo.wire.sync.sync_messages import (
     MAGIC,
     MAX_SEEN,
     OVERHEAD,

@@ -16,8 +16,8 @@ from relevo.cli.setup.parameters import Parameters
 from relevo.firewall.packet_path import ICMPV6, TO_SOCKET
 from relevo.firewall.ruleset import Ruleset
 from relevo.firewall.service_connections import REMOTE_CLIENTS
-from relevo.wire import vrrp
-from relevo.wire.cluster import heartbeat, hello
+from relevo.node.cluster import hello
+from relevo.wire import heartbeat, vrrp
 from relevo.wire.firewall.evaluate import INVALID, NEW, BaseChain, Interface, Outcome, Packet, reachable_chains
 from relevo.wire.firewall.nftables_rules import FAMILIES
 from relevo.wire.tcp import ACK, FIN, SYN

@@ -14,16 +14,16 @@ from typing import Final
 
 from relevo.cli.setup.check_firewall import VRRP_GROUPS
 from relevo.cli.setup.parameters import Parameters
+from relevo.daemon.cluster.peer_sockets import HelloSocket
 from relevo.errors import HostError
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.sockets.address_conflict_listener import ClaimListener
 from relevo.host.sockets.garp_sender import GarpSender
-from relevo.host.sockets.peer_sockets import HelloSocket
 from relevo.host.sockets.socket_filter import accept_adverts, attach_filter, open_packet_socket
 from relevo.model.link import Link
 from relevo.model.subnet_interface import HostAddress
+from relevo.node.cluster import hello
 from relevo.wire import ah, ndp, vrrp
-from relevo.wire.cluster import hello
 from relevo.wire.ip import IPV6_HEADER, decode_ipv4
 
 LISTEN_S: Final = 3.5

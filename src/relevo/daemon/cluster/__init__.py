@@ -1,1 +1,1 @@
-"""The state that a node shares with its peers: keys, configuration digests and server overrides."""
+"""The sockets to the peers, and the state that a node shares with them: keys, configuration digests and server overrides."""

@@ -46,13 +46,13 @@ from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_activity import ServerActivity
 from relevo.model.snapshot import Snapshot
+from relevo.node.cluster.cluster_command import first_page, fits
 from relevo.node.cluster.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.sample_history import ChartSamples
 from relevo.planes.ephemeral_ports import ephemeral_range
 from relevo.severity import Severity
-from relevo.wire.cluster.cluster_command import first_page, fits
 
 if TYPE_CHECKING:
     from relevo.daemon.connection_log.component import ConnectionLogComponent

@@ -19,8 +19,9 @@ from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, Sysctl, VirtualServer, VrrpInstance
 from relevo.model.local_connections import ResetScope
 from relevo.model.plane_name import PlaneName
+from relevo.node.cluster import hello
 from relevo.planes import registry
-from relevo.wire.cluster import heartbeat, hello
+from relevo.wire import heartbeat
 from relevo.wire.firewall.evaluate import NEW, Packet
 
 Suggestion = tuple[str, str]

@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final
 
+from relevo.daemon.cluster.peer_sockets import local_address_and_peers
 from relevo.daemon.component import Daemon
 from relevo.daemon.local_connections.forwarded_connections import MAX_LISTING_SHARE, list_forwarded, require_small_table
 from relevo.daemon.local_connections.measure_numbers import measure_numbers
@@ -21,7 +22,6 @@ from relevo.fsm.reporting import Reporter, raise_or_clear
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.network.netlink import describe
 from relevo.host.sockets.abort_socket import list_sockets
-from relevo.host.sockets.peer_sockets import local_address_and_peers
 from relevo.model.cluster_commands import ShareConnections, SharingRefusal
 from relevo.model.local_connections import ClientsConnected, LocalConnection, ResetScope
 from relevo.model.problem_kinds import Kind

@@ -29,12 +29,12 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError
 from relevo.model.cluster_commands import MAY_HAVE_ARRIVED, NodeProgress, Phase, ReloadAction, ReloadCommand
 from relevo.model.compared_settings import FROM_TEXT, Section
+from relevo.node.cluster.cluster_command import MAX_TEXT
+from relevo.node.cluster.hello import truncate
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind, EventState
 from relevo.reload.plan_text import pluralise
 from relevo.reload.reload_phases import FINAL
-from relevo.wire.cluster.cluster_command import MAX_TEXT
-from relevo.wire.cluster.hello import truncate
 
 SILENCE_LIMIT_S: Final = 6.0
 """Seconds without a response after which a node is considered lost. A reload may restart its VRRP process."""

@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.daemon.cluster.keys import ClusterKeys
+from relevo.daemon.cluster.peer_sockets import PortKeeper
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.control.event_persistence import Recovered
 from relevo.daemon.ipc_messages import DryRun, Reload, Stop
@@ -40,7 +41,6 @@ from relevo.host.network.addresses import AddressTable
 from relevo.host.processes import systemd
 from relevo.host.processes.run_command import run_command
 from relevo.host.processes.script_security import prepare
-from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.model import Configuration, TrackerKind
 from relevo.model.cluster_commands import PeerOperation, PeerOutcome
 from relevo.model.extensions import Extension

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from relevo.daemon import sandbox
 from relevo.daemon.clock import Clock
+from relevo.daemon.cluster.peer_sockets import PortKeeper
 from relevo.daemon.ipc_channel import VrrpChannel
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, SnapshotFailed, Stop, TakeSnapshot
 from relevo.daemon.vrrp import ROLE
@@ -51,7 +52,6 @@ from relevo.host.network.netlink import drain
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_socket import BfdSockets
 from relevo.host.sockets.garp_sender import GarpSender
-from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind

@@ -17,9 +17,9 @@ from relevo.model.service_table import Operation, ServerKey, ServiceState
 from relevo.model.single_writer import WriterClaim, WriterMemory
 from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import RouteState
+from relevo.node.cluster.hello import Hello
 from relevo.node.vrrp.effects import InstanceHandover, LocalAddresses
 from relevo.node.vrrp.inputs import Observation
-from relevo.wire.cluster.hello import Hello
 
 
 class UseConfiguration(msgspec.Struct, frozen=True, tag=True):

@@ -1,1 +1,1 @@
-"""The decisions about the messages between the nodes: hellos, commands, the table of peers, and their digests."""
+"""The messages between the nodes, and the decisions about them: hellos, commands, the table of peers, and their digests."""

@@ -18,8 +18,8 @@ from relevo.model.server_states import ServiceStatus
 from relevo.model.service_names import title
 from relevo.model.snapshot import DirectorPeerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.hello import MAX_MASTERS, MAX_NAME, truncate
 from relevo.node.cluster.local_service import local_service, state_of, takeover_obstacle
-from relevo.wire.cluster.hello import MAX_MASTERS, MAX_NAME, truncate
 
 COMPARISON_DELAY_S: Final = 2.0
 """For this long after a reload, a snapshot may still have the comparison of the previous configuration."""

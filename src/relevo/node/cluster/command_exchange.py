@@ -27,8 +27,8 @@ from relevo.model.cluster_commands import (
     ShareConnections,
 )
 from relevo.model.problem_kinds import IncidentKind
+from relevo.node.cluster.cluster_command import Command, CommandId, CommandResponse, Rejection
 from relevo.node.cluster.peer_table import Peer, PeerTable
-from relevo.wire.cluster.cluster_command import Command, CommandId, CommandResponse, Rejection
 
 RETRANSMIT_S: Final = 0.25
 MAX_HELLOS: Final = 64

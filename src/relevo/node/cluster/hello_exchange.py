@@ -20,9 +20,7 @@ from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.config_consistency import ServiceStatus
-from relevo.node.cluster.section_digests import SectionDigests
-from relevo.node.vrrp.shared_context import VrrpContext
-from relevo.wire.cluster.hello import (
+from relevo.node.cluster.hello import (
     MAX_MASTERS,
     MAX_NAME,
     MAX_PREFIXES,
@@ -32,6 +30,8 @@ from relevo.wire.cluster.hello import (
     StepDownReport,
     truncate,
 )
+from relevo.node.cluster.section_digests import SectionDigests
+from relevo.node.vrrp.shared_context import VrrpContext
 
 HELLO_INTERVAL_S: Final = 1.0
 

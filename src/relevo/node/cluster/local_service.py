@@ -12,7 +12,7 @@ from relevo.model.reason import Reason, ReasonKind, join_reasons
 from relevo.model.snapshot import InstanceSnapshot, Snapshot, TrackerSnapshot
 from relevo.model.trackers import PassesOn
 from relevo.model.vrrp_state import VrrpState
-from relevo.wire.cluster.hello import MAX_NAME, truncate
+from relevo.node.cluster.hello import MAX_NAME, truncate
 
 MAX_REASON: Final = 100
 """Maximum size in bytes of a text that is sent in hellos."""

@@ -24,10 +24,10 @@ from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
+from relevo.node.cluster.hello import Hello
 from relevo.node.vrrp.effects import Effect, PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, Input, PeersConfigured, PeersUnreachable
 from relevo.non_utf8 import escape_line
-from relevo.wire.cluster.hello import Hello
 
 UNREACHABLE_S: Final = 3.0
 """About as long as a backup waits for its master."""

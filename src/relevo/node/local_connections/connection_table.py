@@ -11,8 +11,8 @@ import msgspec
 
 from relevo.model.ended_connections import SequenceNumbers
 from relevo.model.local_connections import LocalConnection, ResetScope
-from relevo.wire.cluster import shared_connections
 from relevo.wire.netlink.sock_diag import SocketId, connection_of
+from relevo.wire.sync import shared_connections
 
 MAX_CONNECTIONS: Final = 20_000
 """Limits the CPU time of a listing, and the memory of every node. A new master needs 8 s to reset so many."""

@@ -19,8 +19,8 @@ from relevo.model.cluster_commands import ShareConnections, SharingRefusal
 from relevo.model.ended_connections import SequenceNumbers
 from relevo.model.local_connections import LocalConnection
 from relevo.node.local_connections.connection_table import MAX_CONNECTIONS
-from relevo.wire.cluster import shared_connections
-from relevo.wire.cluster.shared_connections import RECORDS_PER_COMMAND
+from relevo.wire.sync import shared_connections
+from relevo.wire.sync.shared_connections import RECORDS_PER_COMMAND
 
 MAX_RECORDS: Final = 2 * MAX_CONNECTIONS
 """Additions are sent before removals, so that a connection with new numbers is never missing."""

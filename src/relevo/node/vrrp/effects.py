@@ -14,7 +14,7 @@ from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.inputs import InterfaceAddress
-from relevo.wire.cluster.heartbeat import InstanceStatus
+from relevo.wire.heartbeat import InstanceStatus
 
 
 class SocketSpec(msgspec.Struct, frozen=True):

@@ -23,10 +23,10 @@ from msgspec.structs import replace
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.hello import MAX_NAME, Hello, truncate
 from relevo.node.cluster.peer_table import LOST_S, UNREACHABLE_S, Peer, PeerTable, sanitised
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
 from relevo.node.vrrp.router import Router
-from relevo.wire.cluster.hello import MAX_NAME, Hello, truncate
 
 TAKEOVERS: Final = (ReasonKind.MASTER_TIMED_OUT, ReasonKind.MASTER_STEPPED_DOWN, ReasonKind.MASTER_LOWER)
 """Reason kinds that denote a takeover from another master."""

@@ -19,7 +19,7 @@ from relevo.model import Configuration, TrackerKind
 from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
-from relevo.wire.cluster.hello import Hello
+from relevo.node.cluster.hello import Hello
 from relevo.wire.vrrp import Envelope
 
 AddressKey = tuple[int, str, int]

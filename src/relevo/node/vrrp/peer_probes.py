@@ -16,7 +16,7 @@ from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, HostProbed
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
-from relevo.wire.cluster.heartbeat import router_key
+from relevo.wire.heartbeat import router_key
 
 SCHEDULE: Final = Schedule(interval_s=5.0, retry_s=1.0, tries=3)
 """The retries are those of the kernel."""

@@ -20,7 +20,7 @@ from relevo.node.vrrp.reconcile_addresses import (
 from relevo.node.vrrp.reconcile_virtual_links import VirtualLinks
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.tracker_values import TrackerValues
-from relevo.wire.cluster.heartbeat import InstanceStatus
+from relevo.wire.heartbeat import InstanceStatus
 
 MAX_WARNED: Final = 4096
 """Maximum number of warning keys. Beyond it, new warnings are dropped, because packets can create unlimited keys."""

@@ -20,7 +20,7 @@ from relevo.node.vrrp.inputs import PlaneFailing
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
-from relevo.wire.cluster.heartbeat import InstanceStatus
+from relevo.wire.heartbeat import InstanceStatus
 
 OFFER_INTERVAL_S: Final = 5.0
 """Interval between offers. A peer may start or recover at any time, and with ``nopreempt`` it needs an offer to take over."""

@@ -23,7 +23,7 @@ BUSY: Final = 1 << 31
 """The record is still being written."""
 HEADER: Final = 8
 SYNC_ENTRY: Final = 108
-"""Size of the largest entry of the IPVS sync protocol (``wire.cluster.ipvs_sync``), an IPv6 entry with the FULLNAT option."""
+"""Size of the largest entry of the IPVS sync protocol (``wire.sync.ipvs_sync``), an IPv6 entry with the FULLNAT option."""
 WINDOW: Final = 64 << 10
 """Bytes of data that are mapped at a time, in whole pages. Mapped pages add to memory usage even if they are never read."""
 _WORD: Final = Struct("<I")

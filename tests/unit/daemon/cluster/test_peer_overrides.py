@@ -20,8 +20,8 @@ from relevo.host.files.secret_files import Key
 from relevo.model import GlobalDefs, ServerMode, ServerOverride
 from relevo.model.cluster_commands import AgedOverride, CommandStamp, Outcome, PeerOutcome, ReadOverrides
 from relevo.model.configuration import Directors
-from relevo.wire.cluster import cluster_command
-from relevo.wire.cluster.hello import MAX_HELLO
+from relevo.node.cluster import cluster_command
+from relevo.node.cluster.hello import MAX_HELLO
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.daemon.overrides_harness import Daemon
 

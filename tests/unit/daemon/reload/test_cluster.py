@@ -23,7 +23,7 @@ from relevo.model.cluster_commands import NodeProgress, Outcome, PeerOutcome, Ph
 from relevo.model.compared_settings import Section
 from relevo.model.config_diff import Difference
 from relevo.model.configuration import Directors
-from relevo.wire.cluster import cluster_command, hello
+from relevo.node.cluster import cluster_command, hello
 from tests.unit.observe.snapshots import DOWN, PEER, node, router, server, service
 from tests.unit.reload.reloads import edited
 from tests.unit.virtual_time import elapsed_s, on_virtual_clock

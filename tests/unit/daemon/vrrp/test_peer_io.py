@@ -11,11 +11,11 @@ from relevo.daemon.vrrp.ipc_messages import PeerAvailable
 from relevo.host.files.secret_files import Key
 from relevo.model import Configuration, GlobalDefs, VrrpInstance
 from relevo.model.configuration import Directors
+from relevo.node.cluster.hello import Hello
 from relevo.node.cluster.peer_table import PeerTable
 from relevo.node.cluster.section_digests import SectionDigests
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.observe.cluster_snapshot import members
-from relevo.wire.cluster.hello import Hello
 
 OWN, PEER, THIRD = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 KEYS = {"old": Key(b"old"), "new": Key(b"new"), "bad": Key(error="unusable")}

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from relevo.daemon.cluster.peer_sockets import PortKeeper
 from relevo.daemon.ipc_channel import VrrpChannel
 from relevo.daemon.ipc_messages import DryRun, Reload
 from relevo.daemon.vrrp import worker as module
@@ -19,7 +20,6 @@ from relevo.daemon.vrrp.worker import VrrpWorker
 from relevo.errors import HostError
 from relevo.fsm.reporting import RaiseProblem
 from relevo.host.files.secret_files import Key
-from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import SetLinkDown, SetLinkUp

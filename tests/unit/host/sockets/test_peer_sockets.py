@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from relevo.daemon.cluster.peer_sockets import HeartbeatSocket, HelloSocket, PortKeeper, local_address_and_peers
 from relevo.errors import HostError
 from relevo.fsm.heartbeat import LOST_AFTER, POLL_INTERVAL_S
-from relevo.host.sockets.peer_sockets import HeartbeatSocket, HelloSocket, PortKeeper, local_address_and_peers
+from relevo.node.cluster.hello import PORT, Hello
 from relevo.node.vrrp.inputs import HelloReceived
-from relevo.wire.cluster.hello import PORT, Hello
 from tests.conftest import shell
 from tests.unit.host.sockets.conftest import MASTER, OURS, Cable, await_input
 

@@ -9,6 +9,8 @@ from relevo.fsm.reporting import Incident
 from relevo.model import ServerMode
 from relevo.model.cluster_commands import CommandStamp, Outcome, SetOverride
 from relevo.model.server_activity import ServerActivity
+from relevo.node.cluster import cluster_command
+from relevo.node.cluster.cluster_command import MAX_OPERATION, Command, CommandResponse
 from relevo.node.cluster.command_exchange import (
     MAX_REMEMBERED,
     RETRANSMIT_S,
@@ -19,10 +21,9 @@ from relevo.node.cluster.command_exchange import (
     SendCommand,
     Transmit,
 )
+from relevo.node.cluster.hello import MAX_HELLO, Hello
 from relevo.node.cluster.peer_table import PeerTable
-from relevo.wire.cluster import cluster_command, sign_and_verify
-from relevo.wire.cluster.cluster_command import MAX_OPERATION, Command, CommandResponse
-from relevo.wire.cluster.hello import MAX_HELLO, Hello
+from relevo.wire import signature
 
 KEY = b"k" * 32
 DRAIN, READY = (SetOverride("all", "10.0.0.1", mode) for mode in (ServerMode.DRAIN, ServerMode.READY))
@@ -168,13 +169,13 @@ def test_forged_and_reflected_commands_are_rejected(pair):
     assert is_rejected(first, second, sent, 1) == ["unauthenticated"]
     is_rejected(second, first, sent.replace(b"drain", b"maint"), 1)
     is_rejected(second, first, sent, 1, key=b"another key")
-    unsigned = bytes(sign_and_verify.TAG_SIZE) + sent[sign_and_verify.TAG_SIZE :]
+    unsigned = bytes(signature.TAG_SIZE) + sent[signature.TAG_SIZE :]
     assert is_rejected(second, first, unsigned, 1, key=b"") == 3 * ["unauthenticated"]
 
 
 def test_signed_message_of_an_unknown_type_is_rejected(pair):
     first, second = pair
-    data = sign_and_verify.sign(b"\xc1\x91\xa3new", KEY, first.address, second.address)
+    data = signature.sign(b"\xc1\x91\xa3new", KEY, first.address, second.address)
     assert is_rejected(second, first, data, 1) == ["malformed"]
 
 

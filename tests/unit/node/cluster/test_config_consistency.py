@@ -9,8 +9,8 @@ from relevo.model.checks import CheckTiming, TcpCheck
 from relevo.model.service_table import Desired, ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.cluster.config_consistency import CONFIG_GRACE_S, TABLE_GRACE_S, ConsistencyCheck
+from relevo.node.cluster.hello import Hello
 from relevo.node.cluster.peer_table import LOST_S
-from relevo.wire.cluster.hello import Hello
 from tests.unit.node.balancer.scenario import server, service
 
 BGP = Bgp(directors=("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"))

@@ -6,8 +6,8 @@ from relevo.model import Configuration, GlobalDefs
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.config_consistency import ServiceStatus, declared_digest, table_digest
+from relevo.node.cluster.hello import MAX_MASTERS, MAX_PREFIXES, MAX_TEXT
 from relevo.node.cluster.hello_exchange import HealthSummary, HelloSender, StepDownReasons
-from relevo.wire.cluster.hello import MAX_MASTERS, MAX_PREFIXES, MAX_TEXT
 from tests.unit.node.balancer.scenario import configuration_of, server, service
 
 WITH_SERVICE = configuration_of(service(server(1)))

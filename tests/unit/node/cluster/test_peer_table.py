@@ -7,10 +7,10 @@ from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.configuration import Directors, GlobalDefs
 from relevo.model.reason import Reason, ReasonKind
+from relevo.node.cluster.hello import Hello
 from relevo.node.cluster.peer_table import LOST_S, QUIET_S, REPLAY_MEMORY_S, REPORT_AFTER_S, PeerTable
 from relevo.node.vrrp.effects import PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived, PeersConfigured, PeersUnreachable
-from relevo.wire.cluster.hello import Hello
 
 OWN, PEER, THIRD, REASON = "10.0.0.1", "10.0.0.2", "10.0.0.3", Reason(ReasonKind.NO_VRRP_DAEMON)
 

@@ -25,6 +25,7 @@ from relevo.node.balancer.inputs import (
     UseConfiguration,
 )
 from relevo.node.balancer.select_bgp_routes import RouteChanged, WithholdReason
+from relevo.node.cluster.hello import Hello
 from relevo.node.recorder.record_balancer import BalancerRecorder
 from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.recorder import PAUSE_S
@@ -49,7 +50,6 @@ from relevo.node.vrrp.inputs import (
 )
 from relevo.reload.steps.vrrp import dry_run_vrrp
 from relevo.wire.bfd import ControlPacket, SessionState, encode
-from relevo.wire.cluster.hello import Hello
 from relevo.wire.vrrp import Advert, Envelope
 from relevo.wire.vrrp import encode as advert
 from tests import recordings

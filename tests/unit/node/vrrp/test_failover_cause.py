@@ -3,12 +3,12 @@
 import pytest
 
 from relevo.model.reason import Reason, ReasonKind, text_reason
+from relevo.node.cluster.hello import Hello, StepDownReport
 from relevo.node.cluster.peer_table import PeerTable
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
 from relevo.node.vrrp.failover_cause import Takeovers, cause_of
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.node.vrrp.router import Router
-from relevo.wire.cluster.hello import Hello, StepDownReport
 from tests.unit.node.vrrp.simulated_host import instance
 
 MASTER, VRID, NOW = "192.0.2.1", 51, 100.0

@@ -4,10 +4,10 @@ import pytest
 from msgspec import UNSET
 
 from relevo.model.reason import Reason, ReasonKind
+from relevo.node.cluster.hello import Hello
 from relevo.node.vrrp.effects import HostProbed, ProbeAddress
 from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, PeersUnreachable
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
-from relevo.wire.cluster.hello import Hello
 from tests.sim.clusters import with_heartbeats
 from tests.unit.node.vrrp.simulated_host import PEER, advert_packet, instance, started, wait
 

@@ -16,8 +16,8 @@ from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import coordinator
 from relevo.planes.ipvs.handover.coordinator import ACCEPT_S, Handover
 from relevo.planes.ipvs.handover.filter_window import LIMIT_S
-from relevo.wire.cluster import ipvs_sync
-from relevo.wire.cluster.sync_notice import UNREQUESTED, Kind, Notice
+from relevo.wire.sync import ipvs_sync
+from relevo.wire.sync.sync_notice import UNREQUESTED, Kind, Notice
 from tests.unit.planes.ipvs.simulated import CONNECTIONS
 
 pytestmark = pytest.mark.usefixtures("lone_host")

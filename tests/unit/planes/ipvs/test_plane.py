@@ -34,8 +34,8 @@ from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.kernel import COUNTERS_FROZEN, KernelIpvs
 from relevo.planes.ipvs.plane import IpvsPlane
-from relevo.wire.cluster import ipvs_sync
 from relevo.wire.netlink.ipvs_netlink import Command, Counters, Destination, Timeouts
+from relevo.wire.sync import ipvs_sync
 from tests.unit.planes.ipvs.simulated import AUTOMATIC, CONNECTIONS, SimulatedIpvs, simulate
 
 WEB = ServiceKey(Protocol.TCP, Endpoint("10.1.0.100", 80))

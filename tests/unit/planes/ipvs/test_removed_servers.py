@@ -27,8 +27,8 @@ from relevo.planes.ipvs.ending.removed_entries import RemovedServers, State, Sym
 from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.planes.ipvs.plane import IpvsPlane
 from relevo.planes.ipvs.table import command_of
-from relevo.wire.cluster import ipvs_sync
 from relevo.wire.netlink import u32
+from relevo.wire.sync import ipvs_sync
 from tests.unit.planes.ipvs import simulated
 from tests.unit.virtual_time import call_directly
 

@@ -19,8 +19,8 @@ from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import sync_daemons, table_transfer
 from relevo.planes.ipvs.handover.coordinator import Handover
 from relevo.planes.ipvs.plane import IpvsPlane
-from relevo.wire.cluster import ipvs_sync, sync_notice
-from relevo.wire.cluster.sync_notice import Kind, Notice
+from relevo.wire.sync import ipvs_sync, sync_notice
+from relevo.wire.sync.sync_notice import Kind, Notice
 from tests.support.waiting import async_wait_until
 from tests.unit.planes.ipvs.simulated import AUTOMATIC, CONNECTIONS, simulate
 

@@ -24,7 +24,7 @@ from relevo.node.vrrp.effects import Effect, ListNeighbours, SendGarp
 from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
 from relevo.node.vrrp.inputs import AddressClaimed, NeighboursListed
 from relevo.node.vrrp.shared_context import VrrpContext
-from relevo.wire.cluster.heartbeat import Reachability
+from relevo.wire.heartbeat import Reachability
 
 DURING_FAULT: Final = Schedule(interval_s=0.3, retry_s=0.02, tries=10, traffic=Traffic.HEARTBEAT)
 """The probes begin when a peer is doubted, and have a result before it is lost."""

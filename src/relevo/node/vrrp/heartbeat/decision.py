@@ -24,7 +24,7 @@ from __future__ import annotations
 import enum
 from typing import NamedTuple
 
-from relevo.wire.cluster.heartbeat import Reachability
+from relevo.wire.heartbeat import Reachability
 
 NONE, WITNESS = Reachability.NONE, Reachability.WITNESS
 

@@ -28,7 +28,7 @@ from relevo.node.vrrp.heartbeat.evidence import EvidenceCollector
 from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
 from relevo.node.vrrp.inputs import Standby
 from relevo.node.vrrp.shared_context import VrrpContext
-from relevo.wire.cluster.heartbeat import Reachability
+from relevo.wire.heartbeat import Reachability
 
 CONFIRM_S: Final = 0.5
 """Seconds for which a new master must reach its clients while the former one stays silent. If a switch has failed for both

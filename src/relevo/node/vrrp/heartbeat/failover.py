@@ -46,7 +46,7 @@ from relevo.node.vrrp.heartbeat.quorum import Quorum
 from relevo.node.vrrp.inputs import Fenced, Stalled
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
-from relevo.wire.cluster.heartbeat import MAX_INSTANCES, InstanceStatus
+from relevo.wire.heartbeat import MAX_INSTANCES, InstanceStatus
 from relevo.wire.vrrp import PRIORITY_STOP, Advert
 
 FRESH_STATUS_S: Final = (DOUBTED_AFTER + 2) * POLL_INTERVAL_S

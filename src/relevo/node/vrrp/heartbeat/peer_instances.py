@@ -14,7 +14,7 @@ from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.model import Configuration
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.router import Router
-from relevo.wire.cluster.heartbeat import MAX_INSTANCES, InstanceStatus, router_key
+from relevo.wire.heartbeat import MAX_INSTANCES, InstanceStatus, router_key
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
 OVERDUE_INTERVALS: Final = 1.5

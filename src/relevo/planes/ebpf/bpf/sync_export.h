@@ -138,7 +138,7 @@ INLINE long output_group_template(struct sync_entry *entry, const struct service
 
 #define SYNC_OPTION_FULLNAT 32
 
-/* Follows the entry of a FULLNAT connection (wire/cluster/ipvs_sync.py). The addresses may be of another IP version than the entry's. */
+/* Follows the entry of a FULLNAT connection (wire/sync/ipvs_sync.py). The addresses may be of another IP version than the entry's. */
 struct fullnat_option {
 	__u8 type, length;
 	__be16 source_port;

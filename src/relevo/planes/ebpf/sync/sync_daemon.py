@@ -30,8 +30,8 @@ from relevo.planes.ebpf.sync.sync_export import Exporter
 from relevo.planes.ebpf.sync.sync_import import GracePeriod, SyncImport
 from relevo.planes.ebpf.table import Table
 from relevo.planes.sync_transitions import HANDOVER_S, Phase, Transitions
-from relevo.wire.cluster import ipvs_sync, sync_messages
-from relevo.wire.cluster.sync_messages import Hello, Message
+from relevo.wire.sync import ipvs_sync, sync_messages
+from relevo.wire.sync.sync_messages import Hello, Message
 
 RECEIVE_LIMIT: Final = 32
 """Datagrams read in one iteration of the event loop."""

@@ -41,8 +41,8 @@ from relevo.planes.ebpf.loader.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import PROTOCOL_OF, Server, Service, template_key
 from relevo.planes.ebpf.table import Table
 from relevo.planes.sync_transitions import Phase
-from relevo.wire.cluster import ipvs_sync
-from relevo.wire.cluster.ipvs_sync import Entry
+from relevo.wire.sync import ipvs_sync
+from relevo.wire.sync.ipvs_sync import Entry
 
 MAX_WAITING: Final = 65_536
 """Maximum number of entries that wait for their server, which may be down on this node only, or not configured yet."""

@@ -32,9 +32,9 @@ from relevo.planes.ipvs.handover import sync_daemons
 from relevo.planes.ipvs.kernel import KernelIpvs, is_backup_only
 from relevo.planes.ipvs.sysctls import IpvsSysctls
 from relevo.planes.ipvs.table import IpvsTable
-from relevo.wire.cluster import ipvs_sync
 from relevo.wire.ipvs_proc import ConnectionLine
 from relevo.wire.netlink.ipvs_netlink import Daemon, DaemonState
+from relevo.wire.sync import ipvs_sync
 
 TIMEOUT_S: Final = 1
 """The shortest timeout that a message can have."""

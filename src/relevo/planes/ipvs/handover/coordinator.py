@@ -29,7 +29,7 @@ from relevo.planes.ipvs.handover.reset_filter import ResetFilter
 from relevo.planes.ipvs.handover.table_sender import TableSender
 from relevo.planes.ipvs.handover.table_transfer import TableRequest
 from relevo.planes.sync_transitions import Transitions
-from relevo.wire.cluster.sync_notice import UNREQUESTED, Kind, Notice
+from relevo.wire.sync.sync_notice import UNREQUESTED, Kind, Notice
 
 FLUSH_S: Final = 3.5
 """The time in which the kernel's master daemon sends its buffer."""

@@ -21,10 +21,10 @@ from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.handover.marked_connections import MarkedConnections
 from relevo.planes.ipvs.kernel import KernelIpvs, is_backup_only, read_sysctl
 from relevo.planes.ipvs.listing import Pages
-from relevo.wire.cluster import ipvs_sync
 from relevo.wire.ipvs_proc import ConnectionLine, read_connections
 from relevo.wire.netlink import ipvs_netlink as wire
 from relevo.wire.netlink.ipvs_netlink import Daemon, DaemonState
+from relevo.wire.sync import ipvs_sync
 
 BURST_MESSAGES: Final = 16
 BURST_PAUSE_S: Final = 0.005

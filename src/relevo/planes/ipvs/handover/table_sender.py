@@ -14,7 +14,7 @@ from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import sync_daemons, table_transfer
 from relevo.planes.sync_transitions import HANDOVER_S
-from relevo.wire.cluster.sync_notice import UNREQUESTED, Kind, Notice
+from relevo.wire.sync.sync_notice import UNREQUESTED, Kind, Notice
 
 SETTLE_S: Final = 0.1
 """The pause before the table is read a second time after a release, for the packets that were still on their way."""

@@ -1,4 +1,4 @@
-"""Requests and announces transfers of the whole connection table (``wire.cluster.sync_notice``).
+"""Requests and announces transfers of the whole connection table (``wire.sync.sync_notice``).
 
 The kernel's protocol shows neither that a node lacks the table nor that a transfer has ended. A node that starts therefore sends
 REQUEST until a master responds. The master repeats SENDING during its transfer, and then sends FINISHED. Before a planned
@@ -19,8 +19,8 @@ from typing import Final
 
 from relevo.host.sockets.sync_socket import SyncReceiver, SyncSender
 from relevo.model.service_table import SyncTask
-from relevo.wire.cluster import sync_notice
-from relevo.wire.cluster.sync_notice import Kind, Notice
+from relevo.wire.sync import sync_notice
+from relevo.wire.sync.sync_notice import Kind, Notice
 
 REPEAT_S: Final = 0.25
 """The interval of REQUEST and SENDING."""

@@ -2,7 +2,7 @@
 
     | tag: 32 bytes | 0xc1 | ``Command`` or ``CommandResponse`` in MessagePack |
 
-The tag is that of ``sign_and_verify``. It covers the addresses of sender and receiver, so a reflected message is invalid. The
+The tag is that of ``wire.signature``. It covers the addresses of sender and receiver, so a reflected message is invalid. The
 byte 0xc1 starts no MessagePack value, so a hello and a command cannot be mistaken for each other.
 """
 
@@ -16,8 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.cluster_commands import AgedOverride, Outcome, PeerOperation
-from relevo.wire.cluster.hello import MAX_HELLO, truncate
-from relevo.wire.cluster.sign_and_verify import TAG_SIZE, sign, verify
+from relevo.node.cluster.hello import MAX_HELLO, truncate
+from relevo.wire.signature import TAG_SIZE, sign, verify
 
 MAX_OPERATION: Final = MAX_HELLO - 100
 """Maximum size of an encoded operation in bytes. The tag and the other fields of a ``Command`` need less than 100,

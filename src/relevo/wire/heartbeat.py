@@ -5,7 +5,7 @@
 A heartbeat has one ``InstanceStatus`` for each virtual router of its sender. Fields are encoded by position, so a new field must
 go at the end of its class, with a default.
 
-Heartbeats are signed like hellos (``sign_and_verify``), but their tag also covers the port, so that neither can be mistaken for
+Heartbeats are signed like hellos (``wire.signature``), but their tag also covers the port, so that neither can be mistaken for
 the other. That module loads OpenSSL and is imported lazily: ``relevo check`` and a node without heartbeats sign nothing.
 """
 
@@ -112,14 +112,14 @@ def are_valid(statuses: tuple[InstanceStatus, ...]) -> bool:
 
 def encode(heartbeat: HeartbeatMessage, key: bytes, sender: str, receiver: str) -> bytes:
     """Return the signed datagram for a heartbeat; ``sender`` and ``receiver`` are IP addresses."""
-    from relevo.wire.cluster.sign_and_verify import sign
+    from relevo.wire.signature import sign
 
     return sign(_encode(heartbeat), key, sender, f"{receiver}:{PORT}")
 
 
 def decode(data: bytes, key: bytes, sender: str, receiver: str, secondary_key: bytes = b"") -> HeartbeatMessage | None:
     """Return the heartbeat in a datagram; ``None`` if it is malformed or signed with a different key."""
-    from relevo.wire.cluster.sign_and_verify import verify
+    from relevo.wire.signature import verify
 
     body = verify(data, key, sender, f"{receiver}:{PORT}", secondary_key)
     try:

@@ -1,6 +1,6 @@
 """The hello: a periodic UDP message in which a node reports its services, routes and problems to its peers.
 
-A hello must fit in one Ethernet frame, so its texts and lists are limited. ``sign_and_verify`` encodes and signs it.
+A hello must fit in one Ethernet frame, so its texts and lists are limited. ``hello_datagram`` encodes it.
 """
 
 from __future__ import annotations

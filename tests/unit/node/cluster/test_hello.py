@@ -9,9 +9,9 @@ from relevo.model.cluster_commands import Outcome
 from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.single_writer import MAX_CHANGES, MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
-from relevo.wire.cluster import cluster_command
-from relevo.wire.cluster.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
-from relevo.wire.cluster.sign_and_verify import decode, encode
+from relevo.node.cluster import cluster_command
+from relevo.node.cluster.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
+from relevo.node.cluster.hello_datagram import decode, encode
 
 ADDRESSES = ("10.0.0.1", "10.0.0.2")
 FIRST = ("lb1", 1e9, 7, "services", "table", 1, ("192.0.2.1/32",), 12)

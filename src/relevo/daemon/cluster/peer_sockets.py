@@ -11,11 +11,12 @@ from typing import ClassVar, Final
 from relevo.errors import HostError
 from relevo.host.sockets.socket_filter import limit_senders
 from relevo.host.sockets.socket_setup import mark_as_network_control, opening_udp
+from relevo.node.cluster import cluster_command
+from relevo.node.cluster.cluster_command import Command, CommandResponse, Rejection, is_command_message
+from relevo.node.cluster.hello import MAX_HELLO, PORT, Hello
+from relevo.node.cluster.hello_datagram import decode, encode
 from relevo.node.vrrp.inputs import HelloReceived
-from relevo.wire.cluster import cluster_command, heartbeat
-from relevo.wire.cluster.cluster_command import Command, CommandResponse, Rejection, is_command_message
-from relevo.wire.cluster.hello import MAX_HELLO, PORT, Hello
-from relevo.wire.cluster.sign_and_verify import decode, encode
+from relevo.wire import heartbeat
 
 _NO_SAMPLE: Final = 1 << 32
 

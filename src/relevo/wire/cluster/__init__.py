@@ -1,1 +1,0 @@
-"""The messages between nodes, other than VRRP adverts: hellos, heartbeats, commands and connection sync."""

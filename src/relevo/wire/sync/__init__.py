@@ -1,0 +1,1 @@
+"""The messages that copy connections to a peer."""
