@@ -102,6 +102,25 @@ def test_tests_beside_the_others_run_at_the_same_time_and_timed_tests_afterwards
     assert (result.outcome, result.reason) == (Outcome.PASSED, "3 tests")
 
 
+def test_background_stage_runs_beside_the_others_with_the_lowest_priority(project, capsys):
+    text = """
+import os, time
+def test_it():
+    os.makedirs('build/{own}')
+    deadline = time.monotonic() + 60
+    while not os.path.exists('build/{other}'):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+    assert os.sched_getscheduler(0) == {policy}
+"""
+    busy, timed = project(
+        busy=text.format(own="busy", other="timed", policy=os.SCHED_IDLE),
+        timed=text.format(own="timed", other="busy", policy=os.sched_getscheduler(0)),
+    )
+    assert main([replace(busy, in_background=True), timed], []) == 0
+    assert re.search(r"busy .* passed: 1 tests\ntimed .* passed: 1 tests\n", capsys.readouterr().out)
+
+
 def test_result_depends_on_the_product_and_on_the_files_that_the_stage_uses(project):
     used = {
         "src/product.py": "",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import multiprocessing
 import signal
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from tests.proof import record, summary
 from tests.proof.inputs import WorkingTree, git
 from tests.proof.record import Outcome, Result
-from tests.proof.run_stage import run_stage
+from tests.proof.run_stage import LIMIT_S, run_stage
 from tests.proof.stages import GROUPS, Group, Stage, list_stages
 from tests.scale import FRESH
 
@@ -24,8 +25,9 @@ def has_passed(result: Result | None) -> bool:
     return result is not None and result.outcome is Outcome.PASSED
 
 
-def run(stage: Stage, fingerprint: str) -> None:
+def run(stage: Stage, limit_s: float) -> None:
     """Run a stage. After a failure it gets the same seed again, because another seed could hide the fault."""
+    fingerprint = WorkingTree().fingerprint(stage)
     result = Result(fingerprint, FRESH)
     previous = record.load(stage.name, fingerprint)
     if previous is not None:
@@ -34,7 +36,32 @@ def run(stage: Stage, fingerprint: str) -> None:
             result.seed = previous.seed
             result.earlier_failures += 1
     print(f"proof: stage {stage.name} with seed {result.seed}", flush=True)
-    run_stage(stage, result)
+    run_stage(stage, result, limit_s)
+
+
+def run_in_turn(stages: Sequence[Stage], limit_s: float) -> bool:
+    """Return whether all stages have run without an interruption."""
+    try:
+        for stage in stages:
+            run(stage, limit_s)
+    except KeyboardInterrupt:
+        return False
+    return True
+
+
+def run_all(stages: Sequence[Stage]) -> None:
+    """Run the background stages in a second process, beside the others. Their limit includes the wait for those."""
+    foreground = [stage for stage in stages if not stage.in_background]
+    background = [stage for stage in stages if stage.in_background]
+    background_limit_s = LIMIT_S * (1 + len(foreground))
+    process = multiprocessing.get_context("fork").Process(target=run_in_turn, args=(background, background_limit_s))
+    process.start()
+    try:
+        if run_in_turn(foreground, LIMIT_S):
+            process.join()
+    finally:
+        process.terminate()
+        process.join()
 
 
 def describe_commit() -> str:
@@ -69,12 +96,10 @@ def main(groups: Sequence[Group], arguments: Sequence[str]) -> int:
         parser.error("cannot identify the commit: run this command in a git clone")
     tree = WorkingTree()
     with contextlib.suppress(KeyboardInterrupt):
-        for stage in stages:
-            fingerprint = tree.fingerprint(stage)
-            is_due = stage.name == requested if requested else not has_passed(record.load(stage.name, fingerprint))
-            if is_due:
-                run(stage, fingerprint)
-                tree = WorkingTree()
+        if requested:
+            run_all([stage for stage in stages if stage.name == requested])
+        else:
+            run_all([stage for stage in stages if not has_passed(record.load(stage.name, tree.fingerprint(stage)))])
     # Files may have changed, and test files may have been added, while the stages ran.
     tree = WorkingTree()
     results = {stage.name: record.load(stage.name, tree.fingerprint(stage)) for stage in list_stages(groups)}

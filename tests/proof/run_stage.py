@@ -33,7 +33,7 @@ def run_stage(stage: Stage, result: Result, limit_s: float = LIMIT_S) -> None:
     statuses = []
     try:
         for number, step in enumerate(stage.steps, 1):
-            statuses += run_step(f"{stage.name}.{number}", step, result, begun + limit_s)
+            statuses += run_step(f"{stage.name}.{number}", step, result, begun + limit_s, in_background=stage.in_background)
         result.outcome, result.reason = evaluate(stage, result, statuses)
     except subprocess.TimeoutExpired:
         result.reason = f"not finished after {limit_s / 60:.0f} minutes"
@@ -42,7 +42,7 @@ def run_stage(stage: Stage, result: Result, limit_s: float = LIMIT_S) -> None:
         record.store(stage.name, result)
 
 
-def run_step(name: str, runs: Sequence[Run], result: Result, deadline: float) -> list[int]:
+def run_step(name: str, runs: Sequence[Run], result: Result, deadline: float, *, in_background: bool) -> list[int]:
     """Start all runs at once, add their reports to ``result``, and return their exit statuses."""
     with contextlib.ExitStack() as stack:
         processes = []
@@ -50,7 +50,10 @@ def run_step(name: str, runs: Sequence[Run], result: Result, deadline: float) ->
             report = record.DIRECTORY / f"{name}.{number}.xml"
             report.unlink(missing_ok=True)
             stack.callback(add_report, result, report)
-            processes.append(stack.enter_context(running_pytest([f"--junitxml={report}", *arguments], result.seed)))
+            process = stack.enter_context(running_pytest([f"--junitxml={report}", *arguments], result.seed))
+            if in_background:
+                lower_priority(process.pid)
+            processes.append(process)
         return [process.wait(deadline - time.monotonic()) for process in processes]
 
 
@@ -70,6 +73,13 @@ def running_pytest(arguments: Sequence[str], seed: int) -> Iterator[subprocess.P
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+
+
+def lower_priority(pid: int) -> None:
+    """With autogroups, the kernel first divides the CPU time among sessions, whatever their processes' policy (sched(7))."""
+    os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
+    with contextlib.suppress(FileNotFoundError):  # the kernel has no autogroups
+        Path(f"/proc/{pid}/autogroup").write_text("19")
 
 
 def add_report(result: Result, report: Path) -> None:

@@ -24,6 +24,8 @@ class Group:
     """The number of stages among which the tests are distributed."""
     beside: str = ""
     """An expression for ``pytest -k``. Its tests run in a second pytest, at the same time as the others."""
+    in_background: bool = False
+    """Whether the tests do not depend on real time. They then get only the CPU time that the other stages leave unused."""
     reads: tuple[str, ...] = ()
     """Files and directories that the tests use, but neither import nor name in a string."""
 
@@ -32,11 +34,11 @@ MANUAL: Final = ("docs", "README.md", "CHANGELOG.md", "SECURITY.md")
 """The documentation in the packages."""
 GROUPS: Final = (
     Group("unit", ("tests", "tests/interop/command_lines"), processes=3),
-    Group("simulation", ("tests/sim",), processes=2, parts=2),
+    Group("simulation", ("tests/sim",), processes=2, parts=2, in_background=True),
     # The histories wait for minutes, and need almost no CPU time.
     Group("netns", ("tests/netns", "tests/releases"), processes=4, parts=2, beside="change_histories", reads=("docs/guides",)),
     Group("interop", ("tests/interop",), processes=4, reads=("docs/guides",)),
-    # These groups measure times, so they have the host to themselves.
+    # These groups measure times, so no other test runs beside them at the same priority.
     Group("changes", ("tests/netns/test_verified_changes.py",)),
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",), processes=2),
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
@@ -74,6 +76,7 @@ class Stage:
     steps: tuple[tuple[Run, ...], ...]
     """The steps follow each other, and the runs of one step are simultaneous."""
     reads: tuple[str, ...] = ()
+    in_background: bool = False
 
     @property
     def runs(self) -> list[Run]:
@@ -108,5 +111,6 @@ def list_stages(groups: Sequence[Group] = GROUPS) -> list[Stage]:
         for part in range(1, group.parts + 1):
             name = group.name if group.parts == 1 else f"{group.name}-{part}"
             share = f"--part={part}/{group.parts}"
-            stages.append(Stage(name, tuple(tuple((share, *run) for run in step) for step in steps), group.reads))
+            own_steps = tuple(tuple((share, *run) for run in step) for step in steps)
+            stages.append(Stage(name, own_steps, group.reads, group.in_background))
     return stages
