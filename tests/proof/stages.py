@@ -44,11 +44,11 @@ GROUPS: Final = (
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
     Group("recommended", ("tests/interop/test_recommended_vs_keepalived.py",), reads=("docs/guides",)),
     Group("outages", ("tests/deployments/node_faults",)),
-    # A user-mode kernel needs most of a CPU, so only two of them run at a time. The sites on the host's kernel mostly wait.
+    # A site in a user-mode kernel needs almost half a CPU. The sites on the host's kernel mostly wait.
     Group(
         "deployments",
         ("tests/deployments",),
-        processes=2,
+        processes=3,
         parts=4,
         beside="ipvs or another_kernel",
         reads=("README.md", "docs/guides"),
