@@ -24,6 +24,7 @@ class Group:
     """The number of stages among which the tests are distributed."""
     beside: str = ""
     """An expression for ``pytest -k``. Its tests run in a second pytest, at the same time as the others."""
+    processes_beside: int = 1
     in_background: bool = False
     """Whether the tests do not depend on real time. They then get only the CPU time that the other stages leave unused."""
     reads: tuple[str, ...] = ()
@@ -36,7 +37,15 @@ GROUPS: Final = (
     Group("unit", ("tests", "tests/interop/command_lines"), processes=3),
     Group("simulation", ("tests/sim",), processes=2, parts=2, in_background=True),
     # The histories wait for minutes, and need almost no CPU time.
-    Group("netns", ("tests/netns", "tests/releases"), processes=4, parts=2, beside="change_histories", reads=("docs/guides",)),
+    Group(
+        "netns",
+        ("tests/netns", "tests/releases"),
+        processes=4,
+        parts=2,
+        beside="change_histories",
+        processes_beside=4,
+        reads=("docs/guides",),
+    ),
     Group("interop", ("tests/interop",), processes=4, reads=("docs/guides",)),
     # These groups measure times, so no other test runs beside them at the same priority.
     Group("changes", ("tests/netns/test_verified_changes.py",)),
@@ -44,13 +53,14 @@ GROUPS: Final = (
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
     Group("recommended", ("tests/interop/test_recommended_vs_keepalived.py",), reads=("docs/guides",)),
     Group("outages", ("tests/deployments/node_faults",)),
-    # A site in a user-mode kernel needs almost half a CPU. The sites on the host's kernel mostly wait.
+    # Two user-mode kernels on one CPU delay each other's daemons for seconds. The sites on the host's kernel mostly wait.
     Group(
         "deployments",
         ("tests/deployments",),
         processes=3,
         parts=4,
         beside="ipvs or another_kernel",
+        processes_beside=2,
         reads=("README.md", "docs/guides"),
     ),
     Group("ipvs", ("tests/uml",), parts=4, reads=("docs/guides",)),
@@ -88,6 +98,10 @@ def group_of(file: Path, groups: Sequence[Group]) -> Group:
     return matches[max(matches, key=len)]
 
 
+def xdist_options(processes: int) -> Run:
+    return ("-n", str(processes), "--dist", "worksteal") if processes > 1 else ()
+
+
 def steps_of(group: Group, files: Sequence[Path]) -> list[list[Run]]:
     if not files:  # pytest would run all tests
         return []
@@ -95,9 +109,11 @@ def steps_of(group: Group, files: Sequence[Path]) -> list[list[Run]]:
     is_serial = group.processes == 1 and not group.beside
     if is_serial or os.geteuid() != 0:  # only root can give each process a network namespace
         return [[names]]
-    processes = ("-n", str(group.processes), "--dist", "worksteal") if group.processes > 1 else ()
-    selections = [("-k", group.beside), ("-k", f"not ({group.beside})")] if group.beside else [()]
-    parallel = [(*processes, *selection, "-m", "not alone", *names) for selection in selections]
+    selections = [xdist_options(group.processes)]
+    if group.beside:
+        beside = (*xdist_options(group.processes_beside), "-k", group.beside)
+        selections = [beside, (*xdist_options(group.processes), "-k", f"not ({group.beside})")]
+    parallel = [(*selection, "-m", "not alone", *names) for selection in selections]
     timed = [str(file) for file in files if "mark.alone" in file.read_text()]
     return [parallel, [("-m", "alone", *timed)]] if timed else [parallel]
 
