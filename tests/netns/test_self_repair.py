@@ -117,6 +117,10 @@ def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path):
         example_with(tmp_path, f"data_plane {plane}", "web {\nlisten 127.0.0.1\n}\n" if role == "web" else "")
     )
     master = cluster.topology.directors[0]
+
+    def restarts():
+        return cluster.log_text(master).count("did not respond for 7 s and was killed: restarting it")
+
     for _ in range(ROUNDS):
         wait_until_settled(cluster)
         wait_until(lambda: Path(f"/proc/{cluster.worker_pid(master, role)}").exists(), START_LIMIT_S, "the worker is running")
@@ -125,5 +129,6 @@ def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path):
         process = Path(f"/proc/{pid}")
         wait_until(lambda process=process: not process.exists() and is_served(cluster), LIMIT_S, "clients are served again")
     wait_until_settled(cluster)
-    assert cluster.log_text(master).count("did not respond for 7 s and was killed: restarting it") == ROUNDS
+    # On ebpf, clients are served without the balancer process, so the log may not have its last restart yet.
+    wait_until(lambda: restarts() == ROUNDS, LIMIT_S, lambda: cluster.log_text(master))
     assert "was killed" not in cluster.log_text(cluster.topology.directors[1])

@@ -139,11 +139,15 @@ def emulated_kernel() -> Kernel:
 
 def _download(suite: str, package: str) -> Path:
     root = DOWNLOADS / f"{suite}-{package}"
-    command = [Path(__file__).with_name("download-kernel"), suite, package, root]
-    if "PYTEST_XDIST_WORKER" in os.environ:  # only the main process of pytest has a route to the package mirror
+    run_download([Path(__file__).with_name("download-kernel"), suite, package, root])
+    return root
+
+
+def run_download(command: list[str | Path]) -> None:
+    """Run a command that needs a package mirror. Only the main process of pytest has a route to it."""
+    if "PYTEST_XDIST_WORKER" in os.environ:
         command = ["nsenter", "--net", f"--target={os.getppid()}", *command]
     subprocess.run(command, timeout=LIMIT_S, check=True)
-    return root
 
 
 @dataclass(frozen=True)

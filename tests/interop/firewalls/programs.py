@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from tests.conftest import program
 from tests.interop.firewalls import kubernetes_api
-from tests.support.kernel import DOWNLOADS, LIMIT_S, ROOT
+from tests.support.kernel import DOWNLOADS, ROOT, run_download
 from tests.support.network import COMMAND_LIMIT_S, PATH, Host
 
 GUIDE = ROOT / "docs/guides/network-setup.md"
@@ -190,8 +190,9 @@ def install_kubernetes(package: str, name: str) -> Path:
     executable = prefix / "bin" / name
     if not executable.exists():
         channel = ("--override-channels", "--channel", "conda-forge")
-        command = [program("micromamba"), "create", "--yes", "--prefix", prefix, *channel, f"kubernetes-{package}={KUBERNETES}"]
-        subprocess.run(command, capture_output=True, timeout=LIMIT_S, check=True)
+        run_download(
+            [program("micromamba"), "create", "--yes", "--prefix", prefix, *channel, f"kubernetes-{package}={KUBERNETES}"]
+        )
     return executable
 
 
