@@ -52,7 +52,8 @@ GROUPS: Final = (
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",), processes=2),
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
     Group("recommended", ("tests/interop/test_recommended_vs_keepalived.py",), reads=("docs/guides",)),
-    Group("outages", ("tests/deployments/node_faults",)),
+    # Its two comparisons take 18 and 12 minutes, and together they need about one CPU.
+    Group("outages", ("tests/deployments/node_faults",), beside="test_blame"),
     # Two user-mode kernels on one CPU delay each other's daemons for seconds. The sites on the host's kernel mostly wait.
     Group(
         "deployments",
