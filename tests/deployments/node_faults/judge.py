@@ -70,7 +70,8 @@ class Record:
         recent = [attempt for attempt in self.attempts if attempt.at > now - SETTLE_S - 4]
         served = {attempt.client for attempt in recent if attempt.at > now - 1}
         is_quiet = not any(verdict.problems for verdict in self.verdicts if verdict.at > now - SETTLE_S)
-        return len(served) == 2 and all(attempt.succeeded for attempt in recent) and is_quiet
+        has_settled = any(attempt.at < now - SETTLE_S for attempt in self.attempts)
+        return has_settled and len(served) == 2 and all(attempt.succeeded for attempt in recent) and is_quiet
 
     def timeline(self) -> str:
         lines = [(self.fault_at, f"the fault begins {self.worker}"), (self.reverted_at, "the fault ends")]

@@ -28,7 +28,9 @@ CLIENT_INTERVAL_S, HEALTH_INTERVAL_S = 0.25, 0.5
 CLIENT_TIMEOUT_S: Final = 4.0
 """Long enough for two retransmissions of a SYN."""
 SERVING_S: Final = (5.0, 10.0)
-"""The time for which the services work before a later fault. The range covers every phase of the node's periodic readings."""
+"""The time for which the services work after ``judge.SETTLE_S``, before a later fault. The range covers every phase of the node's
+periodic readings. The sum gives a service steady successes; without those, the manual promises only a warning.
+"""
 START_LIMIT_S: Final = 90.0
 SYSCTLS: Final = NO_ARP_FOR_LOOPBACK | {"ipv6/ip_nonlocal_bind": 1}
 
