@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from typing import Final
 
 from tests.deployments.clients import Client
@@ -65,12 +66,15 @@ def add_docker_bridge(site: DeploymentSite) -> None:
 
 
 def docker(site: DeploymentSite) -> None:
-    """Docker with a published port, and the guide's rule for the replies of the servers."""
+    """Docker with a published port, and the guide's rule for the replies from each port of the servers."""
     add_docker_bridge(site)
     for loader, text in site.firewall_rules["docker"].items():
         site.configure_nodes(f"{loader} <<'RULES'\n{text}\nRULES")
     _, accept_replies = programs.docker_guide_commands()
-    site.configure_nodes(accept_replies.replace("192.0.2.0", site.servers[0].address))
+    for_subnet = accept_replies.replace("192.0.2.0", site.servers[0].address)
+    ports = set(re.findall(r"real_server \S+ (\d+)", site.nodes[0].text))
+    for protocol, port in itertools.product(("tcp", "udp"), sorted(ports)):
+        site.configure_nodes(for_subnet.replace("-p tcp --sport 8080", f"-p {protocol} --sport {port}"))
 
 
 def no_timestamps(site: DeploymentSite) -> None:
