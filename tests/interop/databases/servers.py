@@ -181,7 +181,9 @@ class Postgres(Server):
     def _command(self) -> list[str]:
         listen = ["-h", self.address, "-p", str(self.port), "-k", str(self.directory)]
         tls = ["--ssl=on", f"--ssl_cert_file={self.certificate}", f"--ssl_key_file={self.key}"] if self.tls else []
-        return [self._program("postgres"), "-D", str(self.data), "--fsync=off", "--shared_buffers=8MB", *listen, *tls]
+        # The checkpoint of a base backup would remove the WAL segments that a replica has not yet received.
+        tuning = ["--fsync=off", "--shared_buffers=8MB", "--wal_keep_size=64MB"]
+        return [self._program("postgres"), "-D", str(self.data), *tuning, *listen, *tls]
 
     def _program(self, name: str) -> str:
         return program(name, ":".join((*glob.glob("/usr/lib/postgresql/*/bin"), PATH)))

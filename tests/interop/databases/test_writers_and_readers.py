@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -43,7 +44,8 @@ class WritersAndReadersSite(DirectRoutingSite):
         addresses = sorted(server.address for server in readable)
         expected = [[primary.address], addresses], {(f"TCP {VIP}:{port}", kind) for port, kind in problems}
         for node in self.nodes:
-            wait_until(lambda node=node: self._state(node) == expected, LIMIT_S, f"{node.name} has the state {expected}")
+            state = functools.partial(self._state, node)
+            wait_until(lambda state=state: state() == expected, LIMIT_S, lambda state=state: f"{state()} becomes {expected}")
         self.writer.await_writes(5, primary.address)
         self._reader.await_writes(READS + 1)  # the first may have connected earlier
         reached = {read.server for read in self._reader.acknowledged[-READS:]}
