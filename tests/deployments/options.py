@@ -72,9 +72,11 @@ def docker(site: DeploymentSite) -> None:
         site.configure_nodes(f"{loader} <<'RULES'\n{text}\nRULES")
     _, accept_replies = programs.docker_guide_commands()
     for_subnet = accept_replies.replace("192.0.2.0", site.servers[0].address)
+    example_port = "-p tcp --sport 8080"
+    assert example_port in for_subnet, "the guide's rule has changed"
     ports = set(re.findall(r"real_server \S+ (\d+)", site.nodes[0].text))
     for protocol, port in itertools.product(("tcp", "udp"), sorted(ports)):
-        site.configure_nodes(for_subnet.replace("-p tcp --sport 8080", f"-p {protocol} --sport {port}"))
+        site.configure_nodes(for_subnet.replace(example_port, f"-p {protocol} --sport {port}"))
 
 
 def no_timestamps(site: DeploymentSite) -> None:

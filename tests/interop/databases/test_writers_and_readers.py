@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -43,9 +42,12 @@ class WritersAndReadersSite(DirectRoutingSite):
         """Wait until both nodes use these servers and have only these problems, and the clients reach these servers."""
         addresses = sorted(server.address for server in readable)
         expected = [[primary.address], addresses], {(f"TCP {VIP}:{port}", kind) for port, kind in problems}
+
+        def await_state(node: Node) -> None:
+            wait_until(lambda: self._state(node) == expected, LIMIT_S, lambda: f"{node.name}: {self._state(node)} is {expected}")
+
         for node in self.nodes:
-            state = functools.partial(self._state, node)
-            wait_until(lambda state=state: state() == expected, LIMIT_S, lambda state=state: f"{state()} becomes {expected}")
+            await_state(node)
         self.writer.await_writes(5, primary.address)
         self._reader.await_writes(READS + 1)  # the first may have connected earlier
         reached = {read.server for read in self._reader.acknowledged[-READS:]}
