@@ -242,10 +242,12 @@ def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
 
 
 @on_backends("namespaces")
-def test_lab_dashboards_are_reachable_from_the_host_and_show_traffic(stage_name: str) -> None:
+def test_lab_dashboards_are_reachable_from_the_host_show_traffic_and_accept_the_printed_token(stage_name: str) -> None:
     process = lab("up", "--web", "--backend", stage_name, *FILES)
     assert process.stdout is not None
     try:
+        token = next(line for line in process.stdout if "dashboard" in line).partition("token for the dashboards: ")[2].strip()
+        assert token
         found = (re.match(r"dashboard of (\S+): (http://127\.0\.0\.1:\d+/)", line) for line in process.stdout)
         addresses = dict(each.groups() for each in islice(filter(None, found), 2))
         for number, address in enumerate(addresses.values(), 1):
@@ -257,6 +259,13 @@ def test_lab_dashboards_are_reachable_from_the_host_and_show_traffic(stage_name:
                 return sum(server["counters"]["connections"] for server in json.load(answer)["servers"])
 
         wait_until(lambda: connections() > 0, 30.0, "the master counts the client's requests")
+        for address in addresses.values():
+            with urllib.request.urlopen(address + "api/v1/servers", timeout=10) as answer:
+                server = json.load(answer)["servers"][0]["name"]
+            drain = json.dumps({"service": "all", "server": server, "mode": "drain"}).encode()
+            request = urllib.request.Request(address + "api/v1/server", drain, {"Authorization": f"Bearer {token}"})
+            with urllib.request.urlopen(request, timeout=10) as answer:
+                assert [each["mode"] for each in json.load(answer)["servers"]] == ["drain"]
     finally:
         process.terminate()
         process.communicate(timeout=60)

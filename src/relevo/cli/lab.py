@@ -125,6 +125,7 @@ def _print_hosts(cluster: Cluster, console: Console) -> None:
     for director in cluster.topology.directors:
         click.echo(f"relevo status --run-dir {cluster.run_dir(director)}")
     if cluster.web:
+        click.echo(f"token for the dashboards: {cluster.web_token()}")
         for name, address in Dashboards(cluster.backend, cluster.topology.directors).addresses.items():
             click.echo(f"dashboard of {name}: {address}")
     expectations = Expectations(cluster)

@@ -154,21 +154,27 @@ class Cluster(Processes):
             for script in scripts:
                 self.set_script(director, script.name, passes=True)
         if director.missing_keys:
-            changes = replace(changes, key_files=dict.fromkeys(director.missing_keys, self._generated_key()))
+            changes = replace(changes, key_files=dict.fromkeys(director.missing_keys, str(self._secret_file("generated.key"))))
         if changes == Changes() and not self.web and not director.text:
             return director.file
         copy = self.directory / f"{director.name}.conf"
         text = adapt_config(director.text or flat_text(director.file, director.config_id), changes)
-        copy.write_bytes(encode_lossless(text + (web_block(self.backend, director) if self.web else "")))
+        if self.web:
+            text += web_block(self.backend, director, self._secret_file("web.token"))
+        copy.write_bytes(encode_lossless(text))
         return str(copy)
 
-    def _generated_key(self) -> str:
-        """Return the path of a random key that all directors share."""
-        file = self.directory / "generated.key"
+    def web_token(self) -> str:
+        """Return the ``write_token`` of the dashboards."""
+        return self._secret_file("web.token").read_text(encoding="ascii")
+
+    def _secret_file(self, name: str) -> Path:
+        """Return the file of a random secret that all directors share."""
+        file = self.directory / name
         if not file.exists():
             file.touch(mode=0o600)
             file.write_text(secrets.token_hex(24), encoding="ascii")  # 48 bytes suit every kind of key
-        return str(file)
+        return file
 
     def _wait_for_daemon(self, director: Host) -> None:
         until = time.monotonic() + START_TIMEOUT_S

@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from relevo.lab.backends import LOCALHOST, Backend
@@ -18,9 +19,9 @@ START_TIMEOUT_S: Final = 10.0
 """Seconds for which a browser's connection waits for a director that is still starting."""
 
 
-def web_block(backend: Backend, director: Host) -> str:
+def web_block(backend: Backend, director: Host, token_file: Path) -> str:
     """Return the ``web`` block for a director. It listens on an address that only the director's own host can reach."""
-    return f"\nweb {{\n    listen {_address(backend, director)}\n}}\n"
+    return f'\nweb {{\n    listen {_address(backend, director)}\n    write_token "{token_file}"\n}}\n'
 
 
 def _address(backend: Backend, director: Host) -> str:

@@ -95,7 +95,7 @@ def test_dashboard_relay_waits_for_starting_server(tmp_path: Path, monkeypatch: 
             assert browser.getresponse().read() == b"server-4\n"
 
     monkeypatch.setattr(servers, "nginx", lambda: None)
-    assert f"listen {HOST.address}\n" in dashboards.web_block(BACKEND, HOST)
+    assert f"listen {HOST.address}\n" in dashboards.web_block(BACKEND, HOST, tmp_path / "token")
     in_child(browse)  # the relays stop only when their process exits
 
 
