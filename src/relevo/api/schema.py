@@ -489,7 +489,7 @@ class ServersSet(msgspec.Struct, frozen=True):
 
 
 class Server(_Request[ServersSet], frozen=True, tag="server"):
-    """Override the state or weight of a real server, regardless of its health checks, until it is set to ``ready``.
+    """Override the state or weight of a real server until it is set to ``ready``.
 
     The override survives reloads that keep the server, and with ``keep`` also restarts. ``service`` is a virtual server's name as
     in the log, its address and port, its group, or ``all``. ``server`` is an address with an optional port, or a comma-separated

@@ -168,7 +168,7 @@ def has_backups(servers: Iterable[RealServer]) -> bool:
 
 
 class ServerMode(enum.StrEnum):
-    """Administrative state of a real server, which overrides its health checks (``relevo server``)."""
+    """Administrative state of a real server (``relevo server``). No state keeps a server with a failed check in service."""
 
     READY = "ready"
     """No override: the configuration and health checks apply."""

@@ -178,8 +178,8 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (real(in_plane=False, unused=Reason(ReasonKind.NOT_IN_PLANE)), real(),
      "It receives no new connections: it is not installed in the data plane."),
     (real(override="drain", override_reason="disk swap", unused=Reason(ReasonKind.NOT_IN_PLANE), **BY_ANNA), real(),
-     "DRAIN for 12 min 0 s. It was drained by anna, 12 min 0 s ago: disk swap. This overrides its health checks "
-     "until you run relevo server … ready."),
+     "DRAIN for 12 min 0 s. It was drained by anna, 12 min 0 s ago: disk swap. To clear this override, "
+     "run relevo server … ready."),
     (real(override="maint", **BY_ANNA), real(override="drain", **BY_ANNA),
      "MAINT for 12 min 0 s. It was taken out of service by anna, 12 min 0 s ago."),
     (real(override="weight 7", **BY_ANNA), real(override="drain", **BY_ANNA),
@@ -188,7 +188,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (real(backup=True), real(), "It is a backup server, which receives traffic after the primary servers have failed."),
     (real(standby=True), real(), "STANDBY for 1.0 s. It has another role than its checks require, so they are expected to fail."),
     (real(override="weight 0", unused=IN_FAULT), real(override="weight 0"), ""),
-    (real(override="drain"), real(), "DRAIN. It is set to drain by relevo server, which overrides its health checks."),
+    (real(override="drain"), real(), "DRAIN. It is set to drain by relevo server."),
     (real(handshakes=Handshakes(6, 2, 0, 1), failed_checks=8, downtime_s=9.5), real(),
      "TCP handshakes: 6 succeeded, 2 failed, 0 refused. Failed checks: 8. State changes: 0. Total downtime: 9.5 s."),
     (real(handshakes=Handshakes(6, 0, 3), state_changes=2), real(),

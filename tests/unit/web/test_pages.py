@@ -132,7 +132,7 @@ def test_problems_that_checks_do_not_detect_colour_their_server_and_service():
     refusing = problem(Kind.CLIENTS_REFUSED, Subject(SubjectKind.SERVICE, "TCP 192.0.2.80:80"))
     (row,) = service_rows(node(shop(checked(1), checked(2)), raised_problems=(failing,)))
     assert [row.state, *(each.state for each in row.servers)] == ["DEGRADED", "UP", "FAILING"]
-    assert [each.reason(NOW) for each in row.servers] == ["", Reason("handshakes_failing")]
+    assert [str(each.reason(NOW)) for each in row.servers] == ["", str(Reason("handshakes_failing"))]
     links = with_links(
         [refusing, problem(Kind.STARTING, Subject(SubjectKind.INSTANCE, "V")), replace(failing, owners=())], node(shop())
     )
@@ -162,7 +162,14 @@ def test_rows_have_their_labels_reasons_and_the_worst_marks():
     assert [each.state for each in row.marks] == ["DOWN"] + ["UP"] * 19
     stale = checked(3, checks=(replace(REFUSED, why=Reason(ReasonKind.STOPPED)),))
     rows = service_rows(node(shop(failed, replace(failed, override="drain"), stale)))[0].servers
-    assert [str(each.reason(NOW)) for each in rows] == ["TCP_CHECK: connection refused", "drain", "TCP_CHECK: stopped"]
+    refused = "TCP_CHECK: connection refused"
+    assert [str(each.reason(NOW)) for each in rows] == [refused, f"drain; {refused}", "TCP_CHECK: stopped"]
+
+
+@pytest.mark.parametrize(("override", "in_plane", "shown"), [("weight 7", 0, 7), ("weight 0", 0, 0), ("drain", 0, 2), ("", 5, 5)])
+def test_weight_field_has_the_weight_that_is_set(override, in_plane, shown):
+    state = node(shop(checked(1, override=override, weight=in_plane, declared_weight=2)))
+    assert f'max="65535" value="{shown}"' in page(state, "/server?service=shop&name=web1")
 
 
 def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_nearest_limit():

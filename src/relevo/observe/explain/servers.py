@@ -26,9 +26,9 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
     yield from _role(real)
     if real.overridden_at is not None:
         yield Sentence("It was {override}.", override=describe_override(real, now))
-        yield Sentence("This overrides its health checks until you run relevo server … ready.")
+        yield Sentence("To clear this override, run relevo server … ready.")
     elif real.override:
-        yield Sentence("It is set to {order} by relevo server, which overrides its health checks.", order=real.override)
+        yield Sentence("It is set to {order} by relevo server.", order=real.override)
     if real.last_node:
         yield Sentence("It is desynced, but stays in service because no other server can serve.")
     elif real.fail_open:
@@ -139,14 +139,13 @@ def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
 
 def idle_reason(real: ServerSnapshot, now: float) -> Reason | str:
     """Return a phrase that explains why a server receives no new connections."""
-    if _is_stopped(real):
-        return describe_override(real, now)
-    if real.unused:
+    if real.unused and not _is_stopped(real):
         return real.unused
     failed = min((check for check in real.checks if not check.up), key=lambda check: check.other_role, default=None)
     if failed is None:
         return describe_override(real, now) or "weight 0"
-    return Reason(ReasonKind.OF, (failed.kind, failed.why or failed.last_result or "-"))
+    result = Reason(ReasonKind.OF, (failed.kind, failed.why or failed.last_result or "-"))
+    return Reason(ReasonKind.EACH, (describe_override(real, now), result)) if _is_stopped(real) else result
 
 
 def describe_override(real: ServerSnapshot, now: float) -> Reason | str:
