@@ -115,7 +115,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     why: Reason | UnsetType = UNSET
     """Machine-readable form of ``reason``; absent unless the daemon determined the reason itself."""
     owners: Owners | UnsetType = UNSET
-    """For the event of a problem: up to 100 objects that have the problem; absent for a problem of the whole node."""
+    """Up to 100 objects that have the problem, or real servers that the request has overridden; otherwise absent."""
 
     @property
     def subjects(self) -> Owners:

@@ -178,7 +178,7 @@ def event_filter(
 
 def event_label(event: Event, names: SubjectNames) -> str:
     """Return the text for the object of an event, with its names."""
-    if event.kind is EventKind.PROBLEM:
+    if event.kind in (EventKind.PROBLEM, EventKind.REQUEST):
         return problem_label(display_name(event.name), event.subjects, names)
     is_service = event.kind in (EventKind.SERVICE, EventKind.FLOOD_PROTECTION)
     return names.label(event.subjects[0]) if event.server or is_service else display_name(event.name)

@@ -45,7 +45,9 @@ from relevo.model.extensions import expected_extensions
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_activity import ServerActivity
+from relevo.model.service_names import logged_subject
 from relevo.model.snapshot import Snapshot
+from relevo.model.subject import Owners
 from relevo.node.cluster.cluster_command import first_page, fits
 from relevo.node.cluster.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
@@ -72,10 +74,13 @@ async def handle(daemon: Daemon, request: Request) -> Any:
         _log_request(daemon, action, EventState.REFUSED, f"{request.by}: {error}")
         raise
     reason = escape_line(request.reason) if isinstance(request, schema.Server) else ""
-    _log_request(daemon, action, EventState.DONE, f"{request.by}: {reason}" if reason else request.by)
+    overrides = result.servers if isinstance(request, schema.Server) else ()
+    owners = tuple(logged_subject(override.service, override.server) for override in overrides)
+    _log_request(daemon, action, EventState.DONE, f"{request.by}: {reason}" if reason else request.by, owners)
     for node in result.nodes if isinstance(request, schema.ClusterServer) else ():
         if node.error:
-            _log_request(daemon, action, EventState.FAILED, escape_line(f"{request.by}: {node.describe_node()}: {node.error}"))
+            failure = escape_line(f"{request.by}: {node.describe_node()}: {node.error}")
+            _log_request(daemon, action, EventState.FAILED, failure, owners)
     return result
 
 
@@ -327,12 +332,12 @@ class _ServerFromPeer(schema.Server, frozen=True, kw_only=True):
 
 
 @dispatch.register
-async def _server_from_peer(request: _ServerFromPeer, daemon: Daemon) -> Outcome:
+async def _server_from_peer(request: _ServerFromPeer, daemon: Daemon) -> schema.ServersSet:
     if time.monotonic() - request.stamp.given_at > SetOverride.TIMEOUT_S:  # the supervisor was stalled
         raise ControlError("nothing was changed: the command has timed out")
     overrides = balancer_of(daemon).overrides
     applied = overrides.apply(request, daemon.configuration, request.by, request.stamp)
-    return Outcome(servers=len(applied), write_error=await overrides.write_error_for(applied))
+    return schema.ServersSet(applied, await overrides.write_error_for(applied))
 
 
 async def _read_activity(daemon: Daemon, request: schema.Server) -> Outcome:
@@ -351,6 +356,8 @@ async def execute_peer_command(daemon: Daemon, command: CommandReceived) -> None
         case SetOverride(service, server, mode, weight, keep, reason, by):
             request = _ServerFromPeer(service, server, mode, weight, keep, reason, by=escape_line(by), stamp=command.stamp)
             result = await respond(partial(handle, daemon), request, daemon.report)
+            if isinstance(result, schema.ServersSet):
+                result = Outcome(servers=len(result.servers), write_error=result.write_error)
         case ReadOverrides(after):
             result = Outcome(overrides=first_page(balancer_of(daemon).overrides.for_all_nodes(after)))
         case ShareConnections() as changes:
@@ -435,9 +442,9 @@ def _describe_prefixes(verb: str, prefixes: list[str]) -> str:
     return f"{verb} {named} and {more} others" if more > 0 else f"{verb} {named}"
 
 
-def _log_request(daemon: Daemon, action: str, state: EventState, reason: str) -> None:
+def _log_request(daemon: Daemon, action: str, state: EventState, reason: str, owners: Owners = ()) -> None:
     daemon.log(f"request: {action}: {state}, by {reason}", Severity.NOTICE)
-    daemon.history_store.add(EventKind.REQUEST, action, state, reason)
+    daemon.history_store.add(EventKind.REQUEST, action, state, reason, owners=owners)
 
 
 def _requester(request: Request) -> str:
