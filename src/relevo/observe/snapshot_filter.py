@@ -7,6 +7,7 @@ Everything else that ``health_of`` evaluates is cleared, so any new field that i
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -14,12 +15,12 @@ from msgspec.structs import replace
 
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_names import Matcher, at_named_port, display_name, is_same, is_substring, matcher, server_and_service
+from relevo.model.service_names import Matcher, at_named_port, display_name, is_same, is_substring, matcher, normalise, server_and_service
 from relevo.model.snapshot import BgpSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import PLANE_KINDS, derived_problems, problem_label
-from relevo.observe.resolve_names import Resolved, SubjectNames, resolve, service_subjects, subjects_of
+from relevo.observe.resolve_names import Comparison, Resolved, SubjectNames, resolve, service_subjects, subjects_of
 
 SERVER_KINDS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVICE_ON_BACKUP_SERVERS, Kind.SERVERS_DOWN)
 
@@ -147,7 +148,7 @@ def event_filter(
     """Return a filter for the events that have one of the ``kinds`` and concern one of the ``names``; empty lists match all.
 
     The names are also compared with the text of each event, whose object may have been removed since. Without a ``snapshot``,
-    only that comparison is made.
+    only that comparison is made. With ``substrings``, the text need only contain the name: as a word, if an object has that name.
     """
     subjects: set[Subject] = set()
     sessions: set[str] = set()
@@ -155,15 +156,14 @@ def event_filter(
         for resolved in (resolve(snapshot, name, substrings=substrings) for name in names):
             subjects |= subjects_of(snapshot, resolved)
             sessions.update(session.name for session in resolved.sessions)
-    compare = is_substring if substrings else is_same
-    parts = [(name, *server_and_service(name)) for name in names]
+    parts = [(_comparison(snapshot, name) if substrings else is_same, name, *server_and_service(name)) for name in names]
 
     def is_owned(event: Event) -> bool:
         if event.kind in (EventKind.GROUP, EventKind.BFD):  # an instance shares the problems of these, but not their transitions
             return event.kind is EventKind.BFD and event.name in sessions
         return any(subject in subjects or Subject(SubjectKind.SERVICE, subject.service) in subjects for subject in event.subjects)
 
-    def has_text(event: Event, name: str, server: str, of_service: str) -> bool:
+    def has_text(event: Event, compare: Comparison, name: str, server: str, of_service: str) -> bool:
         if of_service and event.server:
             return compare(server, event.server) and compare(of_service, event.name)
         return compare(name, event.name) or compare(name, event.server)
@@ -174,6 +174,18 @@ def event_filter(
         return not names or any(has_text(event, *spelling) for spelling in parts) or is_owned(event)
 
     return matches
+
+
+def _comparison(snapshot: Snapshot | None, name: str) -> Comparison:
+    def is_word(subject: str, text: str) -> bool:
+        return is_substring(subject, text) and contains_word(normalise(text)[1], normalise(subject)[1])
+
+    return is_word if snapshot is not None and resolve(snapshot, name) else is_substring
+
+
+def contains_word(text: str, word: str) -> bool:
+    """Whether a word occurs other than as part of a longer name, address or port: ``VI_10`` does not contain ``VI_1``."""
+    return re.search(rf"(?<![\w.-]){re.escape(word)}(?![\w-]|\.\w)", text) is not None
 
 
 def event_label(event: Event, names: SubjectNames) -> str:

@@ -193,3 +193,17 @@ def test_events_are_labelled_and_found_by_the_names_of_their_objects() -> None:
         name: [each.number for each in filter(event_filter(NODE, [name], substrings=False), events)] for name in numbers
     } == numbers
     assert [each.number for each in filter(event_filter(None, [], ["group", "route"]), events)] == [2, 8]
+
+
+@pytest.mark.parametrize(
+    ("name", "matching", "other"),
+    [
+        ("TCP 192.0.2.80:80", "[192.0.2.80]:tcp:80", "[192.0.2.80]:tcp:8080"),
+        ("10.0.0.1", "10.0.0.1:8080 of mark 9", "10.0.0.10:80 of mark 9"),
+        ("VI_1", "failover VI_1", "failover VI_10"),
+        ("VI_", "VI_10", "VI"),
+    ],
+)
+def test_whole_name_does_not_match_the_events_of_a_longer_one(name: str, matching: str, other: str) -> None:
+    events = [History().add(NOW, EventKind.REQUEST, text, "done") for text in (matching, other)]
+    assert [event.name for event in filter(event_filter(NODE, [name]), events)] == [matching]

@@ -7,7 +7,8 @@ from datetime import timedelta, timezone
 
 from relevo.observe.event_history import Event
 from relevo.observe.parse_time import period
-from relevo.observe.snapshot_filter import event_filter
+from relevo.observe.resolve_names import resolve
+from relevo.observe.snapshot_filter import contains_word, event_filter
 from relevo.web.daemon_client import MAX_CACHED_EVENTS
 from relevo.web.page_context import Context, Page
 from relevo.web.tables import table
@@ -34,8 +35,9 @@ def matching_events(text: str, context: Context) -> list[Event]:
     if not text:
         return context.events[::-1]
     lower, is_named = text.lower(), event_filter(context.snapshot, [text])
+    contains = contains_word if resolve(context.snapshot, text) else str.__contains__
     return [
         event
         for event in reversed(context.events)
-        if is_named(event) or lower in f"{event.name} {event.server} {event.state} {event.reason}".lower()
+        if is_named(event) or contains(f"{event.name} {event.server} {event.state} {event.reason}".lower(), lower)
     ]
