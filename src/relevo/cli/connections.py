@@ -7,16 +7,18 @@ per member, and the replies are merged here.
 from __future__ import annotations
 
 import click
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.api.client import request_daemon
-from relevo.cli.endpoint_args import EndpointArg, EndpointType, server_endpoints, snapshot_for_names, virtual_endpoints
+from relevo.cli.endpoint_args import EndpointType, server_endpoints, snapshot_for_names, virtual_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import aligned, echo, json_of
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_names import labelled
 from relevo.model.service_table import Connection, ConnectionFilter
 from relevo.model.subject import Subject, SubjectKind
+from relevo.observe.connection_filters import EndpointArg, connection_filter
 from relevo.observe.resolve_names import SubjectNames
 
 _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
@@ -59,21 +61,12 @@ def connections(
     """
     servers = server_endpoints(server, run_dir)
     filters = [
-        ConnectionFilter(
-            protocol=Protocol(protocol) if protocol else endpoint.protocol or real.protocol or client.protocol,
-            client=client.address,
-            client_port=client.port,
-            virtual=endpoint.address,
-            virtual_port=endpoint.port,
-            virtual_last_port=endpoint.last_port,
-            server=real.address,
-            server_port=real.port,
-            state=state.upper(),
-            templates=templates,
-        )
+        replace(connection_filter(client, endpoint, real), state=state.upper(), templates=templates)
         for endpoint in virtual_endpoints(virtual, run_dir)
         for real in servers
     ]
+    if protocol:
+        filters = [replace(matching, protocol=Protocol(protocol)) for matching in filters]
     if drop and not everything and ConnectionFilter() in filters:  # an empty filter matches all
         raise click.UsageError("--drop without a filter would drop every connection: add --all to confirm")
     # The reply contains the total, so a limit of 1 is enough for counting; a limit of 0 would list everything.

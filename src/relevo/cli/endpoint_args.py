@@ -3,32 +3,27 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import click
 
 from relevo.api import schema
 from relevo.api.client import request_daemon, send_request
-from relevo.errors import RelevoError, UnknownName
+from relevo.errors import RelevoError
 from relevo.host.files.run_dir import directory_of_daemon
-from relevo.model import Protocol
-from relevo.model.service_names import normalise, served_ports, server_and_service
-from relevo.model.service_table import ConnectionFilter
+from relevo.model.service_names import normalise
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
-from relevo.observe.resolve_names import ServerIndex, resolve_services
+from relevo.observe.connection_filters import (
+    EndpointArg,
+    endpoints_of_server,
+    endpoints_of_service,
+    parse_endpoint,
+    parse_endpoint_or_name,
+)
+from relevo.observe.resolve_names import resolve_services
 
 NAMES_TIMEOUT_S: Final = 5.0
 """Timeout in seconds for a snapshot that is needed only for the names in it."""
-
-
-class EndpointArg(NamedTuple):
-    """An address or network, and a port. An empty, 0 or ``None`` field matches anything."""
-
-    address: str = ""
-    port: int = 0
-    protocol: Protocol | None = None
-    last_port: int = 0
-    """The last port of a range that starts at ``port``."""
 
 
 class EndpointType(click.ParamType[EndpointArg | str]):
@@ -47,23 +42,10 @@ class EndpointType(click.ParamType[EndpointArg | str]):
             return value
         if not value.strip():  # probably an unset shell variable, which --drop must not treat as "any"
             self.fail("the value is empty", param, ctx)
-        protocol, rest = normalise(server_and_service(value)[0])
-        address, port = _split(rest)
-        if port > 65_535:
-            self.fail(f"port {port} is out of range (0 to 65535)", param, ctx)
         try:
-            ConnectionFilter(client=address).predicate()
-            return EndpointArg(address, port, Protocol(protocol.upper()) if protocol else None)
-        except ValueError:
-            if self._or_group and re.fullmatch(r"[^:]*[^\W\d_][^:]*|.+:\d+-\d+|\S+ \(.+\)", rest):
-                return str(value)
-            self.fail(f"'{value}' is not ADDRESS, NETWORK/LENGTH, ADDRESS:PORT, [IPV6]:PORT or :PORT", param, ctx)
-
-
-def _split(value: str) -> tuple[str, int]:
-    """Return the address and port. A value with several colons and no brackets is an IPv6 address without a port."""
-    parts = re.fullmatch(r"\[([^\]]*)\](?::(\d{1,6}))?", value) or re.fullmatch(r"([^:]*):(\d{1,6})", value)
-    return (parts[1], int(parts[2] or 0)) if parts else (value, 0)
+            return parse_endpoint_or_name(value) if self._or_group else parse_endpoint(value)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 def mark_of(virtual: EndpointArg | str, run_dir: str | None) -> int:
@@ -77,33 +59,15 @@ def mark_of(virtual: EndpointArg | str, run_dir: str | None) -> int:
 
 
 def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[EndpointArg]:
-    """Return the endpoint itself, or the endpoints of the named group's members."""
-    if isinstance(virtual, EndpointArg):
-        return [virtual]
-    services = _services(run_dir)
-    members = resolve_services(services, virtual)
-    if not members:
-        raise UnknownName(f"'{virtual}' is neither ADDRESS:PORT nor the name of a virtual server")
-    if any(member.mark for member in members):
-        raise click.UsageError(
-            f"{virtual} uses a firewall mark, which connections do not record: give the ADDRESS:PORT that its clients connect to"
-        )
-    return [
-        EndpointArg(member.address, port, Protocol(member.protocol), last_port)
-        for member in members
-        for port, last_port in served_ports(member, services)
-    ]
+    services = _services(run_dir) if isinstance(virtual, str) else ()
+    try:
+        return endpoints_of_service(virtual, services)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
 
 
 def server_endpoints(server: EndpointArg | str, run_dir: str | None) -> list[EndpointArg]:
-    """Return the endpoint itself, or the endpoints of the real servers with this name. No two of them overlap."""
-    if isinstance(server, EndpointArg):
-        return [server]
-    named = ServerIndex(_services(run_dir)).resolve(server)
-    if not named:
-        raise UnknownName(f"'{server}' is neither ADDRESS:PORT nor the name of a real server")
-    endpoints = dict.fromkeys(EndpointArg(real.address, real.port) for _, real in named)
-    return [endpoint for endpoint in endpoints if not endpoint.port or EndpointArg(endpoint.address) not in endpoints]
+    return endpoints_of_server(server, _services(run_dir) if isinstance(server, str) else ())
 
 
 def _services(run_dir: str | None) -> tuple[ServiceSnapshot, ...]:

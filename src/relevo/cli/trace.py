@@ -29,7 +29,7 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.api.schema import TraceReport
 from relevo.cli.connections import labelled_endpoints
-from relevo.cli.endpoint_args import EndpointArg, EndpointType, mark_of, snapshot_for_names, virtual_endpoints
+from relevo.cli.endpoint_args import EndpointType, mark_of, snapshot_for_names, virtual_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.daemon.connection_log.records import Record, decode
@@ -40,6 +40,7 @@ from relevo.model.service_names import labelled, server_label, titled
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe import explain
+from relevo.observe.connection_filters import EndpointArg
 from relevo.observe.health import MAX_LISTED
 from relevo.observe.resolve_names import SubjectNames
 

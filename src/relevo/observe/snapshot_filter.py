@@ -15,7 +15,16 @@ from msgspec.structs import replace
 
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_names import Matcher, at_named_port, display_name, is_same, is_substring, matcher, normalise, server_and_service
+from relevo.model.service_names import (
+    Matcher,
+    at_named_port,
+    display_name,
+    is_same,
+    is_substring,
+    matcher,
+    normalise,
+    server_and_service,
+)
 from relevo.model.snapshot import BgpSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.event_history import Event, EventKind

@@ -6,9 +6,10 @@ import click
 import pytest
 
 from relevo.cli import endpoint_args
-from relevo.cli.endpoint_args import EndpointArg, EndpointType, virtual_endpoints
+from relevo.cli.endpoint_args import EndpointType, virtual_endpoints
 from relevo.errors import UnknownName
 from relevo.model import Protocol
+from relevo.observe.connection_filters import EndpointArg
 from tests.unit.observe.snapshots import node, server, service
 
 

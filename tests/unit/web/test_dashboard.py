@@ -11,6 +11,8 @@ from relevo.errors import ControlError
 from relevo.model import ServerMode
 from relevo.web.access_control import AccessPolicy
 from relevo.web.action_forms import parse_form
+from relevo.web.pages.connections import MAX_FILTERS
+from tests.unit.observe.snapshots import node, server, service
 from tests.unit.web.fake_client import FakeClient, FakeDaemon
 
 LOCKED = AccessPolicy("read-token-read-token", "write-token-write-token")
@@ -84,8 +86,24 @@ class DaemonWithoutConnections(FakeDaemon):
         return await super().request(request)
 
 
-@pytest.mark.parametrize(("query", "error"), [("", "the balancer does not respond"), ("?client=10.0.0.999", "10.0.0.999")])
+@pytest.mark.parametrize(
+    ("query", "error"),
+    [
+        ("", "the balancer does not respond"),
+        ("?client=10.0.0.999", "10.0.0.999"),
+        ("?virtual=nonesuch", "nonesuch"),
+        ("?server=:65536", "out of range"),
+    ],
+)
 def test_connections_page_shows_an_error_instead_of_a_zero_count(query: str, error: str) -> None:
     page = FakeClient(DaemonWithoutConnections())(f"/connections{query}").body
     assert error in page.partition('role="alert"')[2]
     assert ("<h1>Connections</h1>" in page, "No connections." in page) == (True, False)
+
+
+@pytest.mark.parametrize(("members", "scans"), [(MAX_FILTERS, MAX_FILTERS), (MAX_FILTERS + 1, 0)])
+def test_connections_of_a_group_are_listed_for_each_member_up_to_a_limit(members: int, scans: int) -> None:
+    daemon = FakeDaemon(node(*(service(server(1), group="web", port=port + 1) for port in range(members))))
+    page = FakeClient(daemon)("/connections?virtual=web").body
+    ports = [request.filter.virtual_port for request in daemon.requests if isinstance(request, schema.Connections)]
+    assert (ports, "too many addresses" in page) == (list(range(1, scans + 1)), not scans)
