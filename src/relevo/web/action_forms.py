@@ -10,9 +10,11 @@ from typing import Final, NamedTuple
 from relevo.api import schema
 from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import ServerMode
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_names import server_label, service_label
 from relevo.model.service_table import SyncState
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.backup_readiness import failover_objection
 from relevo.observe.explain import Sentence
 from relevo.observe.remaining_capacity import has_peers, local_overrides
@@ -89,6 +91,7 @@ class ImpactPreview(NamedTuple):
 
     sentences: list[Sentence]
     fingerprint: str
+    is_possible: bool = True
 
 
 def impact_of(change: Change, snapshot: Snapshot) -> ImpactPreview:
@@ -137,8 +140,10 @@ def _impact_of_failover(name: str, snapshot: Snapshot) -> ImpactPreview:
     if not members:
         return ImpactPreview([], "")
     no_successor = next((member.no_successor for member in members if member.no_successor), None)
-    if refusal := no_successor or failover_objection(snapshot, members):
-        return ImpactPreview([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected")
+    is_master = any(member.state == VrrpState.MASTER for member in members)
+    not_master = None if is_master else Reason(ReasonKind.NOT_MASTER_OF, (snapshot.router_id, name))
+    if refusal := not_master or no_successor or failover_objection(snapshot, members):
+        return ImpactPreview([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected", is_possible=False)
     balancer, node, moved = snapshot.balancer, snapshot.router_id, ", ".join(names)
     if len(balancer.directors) == 2:
         sentences = [

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.model import ServerMode
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.app import Application
@@ -150,3 +151,11 @@ def test_weight_confirmation_names_the_server_and_shows_the_resulting_total():
     page = FakeClient(daemon, ALL)(f"/change?{FORM.replace('drain', 'weight')}&weight=5").body
     expected = ("Set the weight of web1 (10.0.0.1:80) to 5?", "shop (TCP 192.0.2.0:80)", "2 (total weight 6)", ">Set weight<")
     assert [text for text in expected if text not in page] == []
+
+
+@pytest.mark.parametrize("changes", [{"state": "BACKUP"}, {"no_successor": Reason(ReasonKind.PEER_NOT_READY, ("lb2",))}])
+def test_failover_that_would_be_rejected_has_no_button(changes):
+    state = in_a_pair()
+    state = replace(state, vrrp=replace(state.vrrp, instances=(replace(state.vrrp.instances[0], name="V", **changes),)))
+    page = FakeClient(FakeDaemon(state), ALL)("/change?do=failover&instance=V").body
+    assert ("The failover would be rejected" in page, 'name="sure"' in page) == (True, False)

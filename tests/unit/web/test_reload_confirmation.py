@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import msgspec
+import pytest
 
 from relevo.api import schema
 from relevo.daemon.web.component import rejection_reason
@@ -69,3 +70,18 @@ def test_reload_that_is_rolled_back_shows_the_cause():
     assert "Rolled back: &lt;script" in writer(daemon)("/do", "POST", confirmed).body
     assert not rejection_reason(schema.VerifiedReload(), Web(write_token="/t"))
     assert rejection_reason(schema.VerifiedReload(all_nodes=True), Web(write_token="/t"))
+
+
+@pytest.mark.parametrize(
+    ("plan", "is_rejected"),
+    [
+        (schema.ReloadPlan(refused="cause"), True),
+        *((schema.ReloadPlan(**{field: ["cause"]}), True) for field in ("problems", "rejections", "outages", "failed_trials")),
+        (schema.ReloadPlan(rejections=["cause"], existing_problems=["cause"]), False),
+    ],
+)
+def test_reload_that_verification_would_reject_has_no_button(plan, is_rejected):
+    daemon = DaemonWithPlan()
+    daemon.plan = plan
+    page = writer(daemon)("/change?do=reload").body
+    assert ("The reload would be rejected: cause" in page, 'name="sure"' in page) == (is_rejected, not is_rejected)

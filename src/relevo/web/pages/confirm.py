@@ -95,7 +95,7 @@ class Actions:
             "all_nodes": _field(form, "all_nodes", "yes") == "yes",
             "reason": _field(form, "reason") if is_override else None,
             "fields": fields,
-            "button": change.button,
+            "button": change.button if impact.is_possible else "",
             "back": back,
             **({"plan": None} if plan is None else plan_values(plan, language)),
         }
@@ -207,15 +207,16 @@ MAX_LINES: Final = 50
 
 def impact_of_plan(plan: ReloadPlan) -> ImpactPreview:
     """Return the impact of a reload. If the file is edited before the user confirms, the prompt is shown again."""
-    sentences = []
-    if plan.refused:
-        sentences.append(Sentence("The reload would be rejected: {reason}", reason=plan.refused))
+    rejections = [line for line in plan.rejections if line not in plan.existing_problems]
+    refusal = next(filter(None, (plan.refused, *plan.problems, *rejections, *plan.outages, *plan.failed_trials)), "")
+    if refusal:
+        sentence = Sentence("The reload would be rejected: {reason}", reason=refusal)
     elif not plan.changes:
-        sentences.append(Sentence("The file matches the running configuration."))
+        sentence = Sentence("The file matches the running configuration.")
     else:
-        sentences.append(Sentence("The reload is verified for about 10 s, and rolled back if a service stops working."))
+        sentence = Sentence("The reload is verified for about 10 s, and rolled back if a service stops working.")
     digest = blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8)
-    return ImpactPreview(sentences, digest.hexdigest())
+    return ImpactPreview([sentence], digest.hexdigest(), is_possible=not refusal)
 
 
 def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
