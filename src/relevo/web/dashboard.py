@@ -16,6 +16,7 @@ from urllib.parse import parse_qsl, urlencode
 
 import msgspec
 from markupsafe import Markup
+from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -55,9 +56,9 @@ class Dashboard:
         self._cache = cache
         self._event_cache = event_cache
         self._templates = load_templates()
-        self._layout = Layout(self._templates, cache)
+        self.layout = Layout(self._templates, cache)
         self._live = LiveUpdates(self._parts, self._templates.version)
-        self._actions = Actions(daemon, cache, self._layout)
+        self._actions = Actions(daemon, cache, self.layout)
         self._responses = ResponseCache(daemon)
 
     def routes(self) -> list[BaseRoute]:
@@ -90,11 +91,11 @@ class Dashboard:
         try:
             title, parts = await self._render(view)
         except NotFound as error:
-            return self._layout.error_page(request, str(error), HTTPStatus.NOT_FOUND, "Not found. It may have been removed.")
+            return self.layout.error_page(request, str(error), HTTPStatus.NOT_FOUND, "Not found. It may have been removed.")
         except ControlError as error:
-            return self._layout.unreachable(request, error)
+            return self.layout.unreachable(request, error)
         live = "" if view.path in NOT_LIVE else f"/changes?{urlencode({'of': view.url()})}"
-        return compress(request, self._layout.page(request, title, parts, live=live), MIN_GZIP_BYTES)
+        return compress(request, self.layout.page(request, title, parts, live=live), MIN_GZIP_BYTES)
 
     async def _changes(self, request: Request) -> Response:
         """Return the changes to a page since the browser's last poll."""
@@ -117,13 +118,13 @@ class Dashboard:
     async def _login(self, request: Request) -> Response:
         if request.method == "GET":
             back = local_url(request.query_params.get("back") or request.headers.get("referer", ""))
-            return self._layout.static_page(request, "Sign in", "login", error="", back=back)
+            return self.layout.static_page(request, "Sign in", "login", error="", back=back)
         form = dict(parse_qsl((await read_body(request)).decode("utf-8", "replace")))
         token, back = form.get("token", ""), local_url(form.get("back", ""))
         access: AccessPolicy = request.scope["access"]
         if not access.is_valid_token(token):
             error = translate_for(request, "Invalid token.")
-            return self._layout.static_page(request, "Sign in", "login", HTTPStatus.FORBIDDEN, error=error, back=back)
+            return self.layout.static_page(request, "Sign in", "login", HTTPStatus.FORBIDDEN, error=error, back=back)
         response = RedirectResponse("/" if back.startswith("/login") else back, HTTPStatus.SEE_OTHER)
         # Behind a reverse proxy that terminates TLS, only the origin has the browser's scheme.
         uses_tls = request.url.scheme == "https" or request.headers.get("origin", "").startswith("https://")
@@ -147,7 +148,7 @@ class Dashboard:
     async def _static(self, request: Request) -> Response:
         name = request.path_params["name"]
         if name not in self._templates.static:  # served from memory, so a client's input is never used as a path
-            return error_response(HTTPStatus.NOT_FOUND, "file not found")
+            raise HTTPException(HTTPStatus.NOT_FOUND)
         kind = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}[name.rpartition(".")[2]]
         # The query is a digest of the content.
         cache_control = "public, max-age=31536000, immutable" if request.url.query else "no-cache"

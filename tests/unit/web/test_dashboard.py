@@ -107,3 +107,13 @@ def test_connections_of_a_group_are_listed_for_each_member_up_to_a_limit(members
     page = FakeClient(daemon)("/connections?virtual=web").body
     ports = [request.filter.virtual_port for request in daemon.requests if isinstance(request, schema.Connections)]
     assert (ports, "too many addresses" in page) == (list(range(1, scans + 1)), not scans)
+
+
+@pytest.mark.parametrize(("path", "status", "is_page"), [("/nonesuch", 404, True), ("/do", 405, True), ("/api/v1/x", 404, False)])
+def test_error_is_a_page_only_for_a_browser_outside_the_api(path: str, status: int, is_page: bool) -> None:
+    responses = [FakeClient(FakeDaemon())(path, accept=accept) for accept in ("text/html", "*/*")]
+    assert [(each.status, "html" in each.headers["content-type"]) for each in responses] == [(status, is_page), (status, False)]
+
+
+def test_link_on_the_page_of_a_failed_action_does_not_return_to_its_form() -> None:
+    assert FakeClient(FakeDaemon())("/language/es", referer="http://127.0.0.1:9165/do").headers["location"] == "/"

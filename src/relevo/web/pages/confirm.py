@@ -37,7 +37,7 @@ from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
 from relevo.web.http_bodies import read_body
 from relevo.web.i18n import translate, translate_message
 from relevo.web.middleware import client_description, has_permission
-from relevo.web.rendering import Layout, language_of, local_url, require_login
+from relevo.web.rendering import Layout, language_of, local_url, require_login, translate_for
 
 MAX_IDEMPOTENCY_KEYS: Final = 256
 """How many idempotency keys are kept, each with the result of its change."""
@@ -105,10 +105,12 @@ class Actions:
         """Apply a confirmed change. Show the prompt again if the impact has changed since it was confirmed."""
         form = parse_qs((await read_body(request)).decode("utf-8", "replace"))
         back = _return_url(request, form)
+        # The old ``known`` is passed on, so that the confirmation page can report that the state has changed.
+        again = [(name, value) for name, values in form.items() if name not in ("once", "sure") for value in values]
+        confirmation = f"/change?{urlencode([*again, ('back', back)])}"
         if not has_permission(request.scope, Permission.WRITE):
-            return self._layout.error_page(
-                request, "Change", HTTPStatus.FORBIDDEN, "This action requires the write_token.", "/login"
-            )
+            error = translate_for(request, "This action requires the write_token.")
+            return self._layout.static_page(request, "Sign in", "login", HTTPStatus.FORBIDDEN, error=error, back=confirmation)
         change = parse_form(form)
         if change is None:
             return self._layout.error_page(
@@ -118,9 +120,7 @@ class Actions:
         try:
             # A second click does not repeat the prompt, although the first click has changed the impact.
             if once not in self._done and not await self._is_confirmed(change, form):
-                # The old ``known`` is passed on, so that the confirmation page can report that the state has changed.
-                again = [(name, value) for name, values in form.items() if name not in ("once", "sure") for value in values]
-                return RedirectResponse(f"/change?{urlencode([*again, ('back', back)])}", HTTPStatus.SEE_OTHER)
+                return RedirectResponse(confirmation, HTTPStatus.SEE_OTHER)
             response = await self._send_once(once, msgspec.structs.replace(change.request, by=client_description(request)))
         except ControlError as error:
             return self._layout.error_page(request, "Change", HTTPStatus.CONFLICT, str(error), back)
