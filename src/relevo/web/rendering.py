@@ -150,8 +150,10 @@ class Layout:
         return self.static_page(request, heading, "error", status, error=translate_for(request, error), back=back)
 
     def unreachable(self, request: Request, error: ControlError) -> Response:
-        """Return the error page for an unresponsive daemon."""
-        return self.error_page(request, "The node is not responding", HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+        """Return the error page for an unresponsive daemon. The browser repeats the request until it succeeds."""
+        response = self.error_page(request, "The node is not responding", HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+        response.headers["Refresh"] = "3"
+        return response
 
 
 def language_of(request: Request) -> str:
