@@ -23,8 +23,6 @@ from typing import Final, NamedTuple
 
 from starlette.requests import cookie_parser
 
-COOKIE: Final = "relevo_token"
-"""The cookie in which the sign-in page stores the token."""
 SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 """Safe (read-only) methods (RFC 9110 §9.2.1)."""
 LOCAL_NAMES: Final = ("localhost",)
@@ -105,6 +103,12 @@ def _is_address(host: str) -> bool:
     return True
 
 
+def cookie_name(headers: Mapping[str, str]) -> str:
+    """Return the name of the sign-in cookie. All ports of a host share their cookies, but may be tunnels to different nodes."""
+    port = headers.get("host", "").rpartition(":")[2]
+    return f"relevo_token_{port}" if port.isascii() and port.isdigit() else "relevo_token"
+
+
 def request_token(headers: Mapping[str, str]) -> str:
     """Return a request's token: the ``Bearer`` token, the ``Basic`` password, or the sign-in cookie."""
     kind, _, value = headers.get("authorization", "").partition(" ")
@@ -116,4 +120,4 @@ def request_token(headers: Mapping[str, str]) -> str:
                 return b64decode(value, validate=True).decode().partition(":")[2]
             except ValueError:
                 return ""
-    return cookie_parser(headers.get("cookie", "")).get(COOKIE, "")  # the header also has other applications' cookies
+    return cookie_parser(headers.get("cookie", "")).get(cookie_name(headers), "")  # other applications also set cookies

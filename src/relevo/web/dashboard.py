@@ -22,7 +22,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from relevo.errors import ControlError
-from relevo.web.access_control import COOKIE, AccessPolicy, Permission
+from relevo.web.access_control import AccessPolicy, Permission, cookie_name
 from relevo.web.daemon_client import Daemon, EventCache, SnapshotCache
 from relevo.web.http_bodies import compress, read_body
 from relevo.web.i18n import LANGUAGES
@@ -129,12 +129,12 @@ class Dashboard:
         # Behind a reverse proxy that terminates TLS, only the origin has the browser's scheme.
         uses_tls = request.url.scheme == "https" or request.headers.get("origin", "").startswith("https://")
         # The cookie is the token itself, so it is hidden from scripts and omitted from cross-site requests.
-        response.set_cookie(COOKIE, token, httponly=True, samesite="strict", secure=uses_tls)
+        response.set_cookie(cookie_name(request.headers), token, httponly=True, samesite="strict", secure=uses_tls)
         return response
 
-    async def _logout(self, _: Request) -> Response:
+    async def _logout(self, request: Request) -> Response:
         response = RedirectResponse("/", HTTPStatus.SEE_OTHER)
-        response.delete_cookie(COOKIE)
+        response.delete_cookie(cookie_name(request.headers))
         return response
 
     async def _choose_language(self, request: Request) -> Response:

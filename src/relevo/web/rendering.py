@@ -26,7 +26,7 @@ from relevo.errors import ControlError
 from relevo.host.files import release_archive
 from relevo.observe.explain import format_duration
 from relevo.web import formatting
-from relevo.web.access_control import COOKIE, AccessPolicy, Permission
+from relevo.web.access_control import AccessPolicy, Permission, cookie_name
 from relevo.web.charts import RANGES
 from relevo.web.daemon_client import SnapshotCache
 from relevo.web.formatting import tone_of
@@ -134,7 +134,7 @@ class Layout:
             "live": live,
             "now": f"{time.time():.1f}",
             "version": self._templates.version,
-            "signed_in": COOKIE in request.cookies,
+            "signed_in": access.is_valid_token(request.cookies.get(cookie_name(request.headers), "")),
             "can_sign_in": bool(access.read_token or access.write_token),
         }
         html = self._templates.render("base", view_of(request, request.url.path, request.url.query), values)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.web.access_control import AccessPolicy, request_token
+from relevo.web.access_control import AccessPolicy, cookie_name, request_token
 from relevo.web.api.routes import BASE, OPERATIONS
 from relevo.web.pages import PAGES
 from tests.unit.web.fake_client import FakeClient, FakeDaemon
@@ -98,7 +98,7 @@ def test_unknown_host_name_is_rejected(host, status):
 )
 def test_cross_site_request_with_cookie_is_rejected(headers, status):
     daemon = FakeDaemon()
-    client = FakeClient(daemon, AccessPolicy(READER, WRITER), cookie=f"relevo_token={WRITER}")
+    client = FakeClient(daemon, AccessPolicy(READER, WRITER), cookie=f"relevo_token_9165={WRITER}")
     confirmed = client.confirmed_form("do=reload")
     daemon.requests.clear()
     assert client(f"{BASE}/reload", "POST", **headers).status == status
@@ -124,7 +124,7 @@ def test_sign_in_sets_an_httponly_cookie():
     response = client("/login", "POST", b"token=change&back=%2Fservice%3Fname%3Dx")
     assert response.headers["location"] == "/service?name=x", "the originally requested page"
     assert response.status == 303
-    assert response.headers["set-cookie"] == "relevo_token=change; HttpOnly; Path=/; SameSite=strict"
+    assert response.headers["set-cookie"] == "relevo_token_9165=change; HttpOnly; Path=/; SameSite=strict"
 
 
 def test_sign_in_through_a_tls_proxy_sets_a_secure_cookie():
@@ -135,3 +135,10 @@ def test_sign_in_through_a_tls_proxy_sets_a_secure_cookie():
 @pytest.mark.parametrize("others", ['prefs={"a":1}; ', "a[]=1; ", "name=José; ", "consent=a b c; "])
 def test_cookies_of_other_applications_are_ignored(others):
     assert request_token({"cookie": f"{others}relevo_token={WRITER}"}) == WRITER
+
+
+@pytest.mark.parametrize(
+    ("host", "name"), [("[::1]:9166", "relevo_token_9166"), ("[::1]", "relevo_token"), ("127.0.0.1:9;x", "relevo_token")]
+)
+def test_cookie_is_named_after_a_valid_port(host, name):
+    assert cookie_name({"host": host}) == name
