@@ -45,6 +45,8 @@ _SIGNIFICANCE: Final = (
 )
 """The events that can be the headline of an incident without a failover, the most significant first."""
 _OUTAGES: Final = ((EventKind.SERVICE, EventState.DOWN), (EventKind.PROBLEM, EventState.CRITICAL))
+_FAILURES: Final = ("DOWN", "UNREACHABLE", "FAULT", "CRITICAL", "WARNING", EventState.ENDED)
+_RECOVERIES: Final = ("UP", "REACHABLE", "BACKUP", "MASTER", "RESOLVED", EventState.RESTARTED)
 _RANKS: Final[dict[tuple[EventKind, str], int]] = {key: rank for rank, key in enumerate(_SIGNIFICANCE)}
 
 
@@ -78,6 +80,18 @@ class Incident(NamedTuple):
         """The number of further objects with the same change as the headline."""
         first = self.headline
         return len({(e.name, e.server) for e in self.events if (e.kind, e.state) == (first.kind, first.state)}) - 1
+
+    def is_resolved(self, history: Sequence[Event]) -> bool:
+        """Whether this is a failure, and the history has a later recovery of every object that has failed."""
+        recovered_at = {_object_of(event): event.at for event in history if event.state in _RECOVERIES}
+        failures = (event for event in self.events if event.state in _FAILURES)
+        return self.headline.state in _FAILURES and all(recovered_at.get(_object_of(e), 0.0) > e.at for e in failures)
+
+
+def _object_of(event: Event) -> tuple[str, ...]:
+    if event.kind is EventKind.DIRECTOR:  # a peer has only its address until its first hello, and then "NAME (ADDRESS)"
+        return event.kind, event.name.rpartition("(")[2].removesuffix(")")
+    return event.kind, event.name, event.reason if event.kind is EventKind.PROBLEM else event.server
 
 
 def failovers(events: Sequence[Event], snapshot: Snapshot, nodes: Sequence[Node]) -> list[Failover]:

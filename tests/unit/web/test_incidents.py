@@ -6,7 +6,7 @@ import pytest
 
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.cluster_nodes import Node, Role
-from relevo.observe.event_history import Event, EventKind, EventState
+from relevo.observe.event_history import Event, EventKind, EventState, History
 from relevo.web.incidents import Failover, failovers, incidents
 from tests.unit.observe.snapshots import node, router
 
@@ -117,3 +117,25 @@ def test_incident_with_a_failover_also_has_its_outage():
     down = Event(number=1, at=22, kind=EventKind.SERVICE, name="shop", state=EventState.DOWN)
     events = [transition(20, "MASTER", TIMED_OUT), server_event(21, "DOWN"), down, server_event(90, "DOWN")]
     assert [incident.outage for incident in incidents(events, failovers(events, node(), NODES))] == [None, down]
+
+
+def test_incident_is_resolved_once_each_failed_object_has_recovered():
+    failures = [server_event(1, "UP"), server_event(2, "DOWN"), server_event(3, "DOWN", "10.0.0.2")]
+    events = [*failures, server_event(50, "UP", "10.0.0.2"), server_event(51, "UP")]
+    recovery, failure = incidents(events, [])
+    assert [failure.is_resolved(events[:end]) for end in (3, 4, 5)] == [False, False, True]
+    assert not recovery.is_resolved(events)
+
+
+@pytest.mark.parametrize(
+    ("kind", "failure", "recovery", "is_resolved"),
+    [
+        ("director", ("192.0.2.2", "UNREACHABLE", ""), ("lb2 (192.0.2.2)", "REACHABLE", ""), True),
+        ("director", ("192.0.2.3", "UNREACHABLE", ""), ("lb2 (192.0.2.2)", "REACHABLE", ""), False),
+        ("problem", ("VI_1", "CRITICAL", "one problem"), ("VI_1", "RESOLVED", "one problem"), True),
+        ("problem", ("VI_1", "CRITICAL", "one problem"), ("VI_1", "RESOLVED", "another problem"), False),
+    ],
+)
+def test_recovery_resolves_only_the_same_peer_or_problem(kind, failure, recovery, is_resolved):
+    events = [History().add(at, EventKind(kind), *fields) for at, fields in enumerate((failure, recovery), 1)]
+    assert incidents(events, [])[0].is_resolved(events) is is_resolved
