@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import gettext
 import io
+import re
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -22,6 +23,8 @@ from relevo.observe.explain import Sentence
 LANGUAGES: Final = ("en", "es")
 MAX_TAGS: Final = 20
 """Maximum number of ``Accept-Language`` tags to parse. Browsers send a few, but a header can hold thousands."""
+LABEL_WORDS: Final = ("of all instances", "on all nodes", "drop connections", "connections", "clock", "of")
+_LABEL_WORD: Final = re.compile(rf"(?<!\S)(?:{'|'.join(LABEL_WORDS)})(?! \(|\S)")  # "clock (ADDRESS)" is a name
 LOCALE: Final = Path(__file__).with_name("locale")
 CATALOGUES: Final = {
     language: gettext.GNUTranslations(io.BytesIO(release_archive.read_bytes(LOCALE / language / "LC_MESSAGES" / "relevo.mo")))
@@ -36,6 +39,11 @@ def translate(text: str, language: str) -> str:
     if not text or language not in CATALOGUES:  # the key of the catalogue's header is empty
         return text
     return CATALOGUES[language].gettext(text)
+
+
+def translate_label(label: str, language: str) -> str:
+    """Translate the words that join the names and commands in the label of an event."""
+    return _LABEL_WORD.sub(lambda found: translate(found[0], language), label)
 
 
 def translate_message(message: Sentence | Reason | str, language: str) -> str:

@@ -78,8 +78,8 @@ class AccessMiddleware:
 
 
 def client_description(request: HTTPConnection) -> str:
-    """Describe the sender of a request, for the log."""
-    return f"from {request.client.host}" if request.client is not None and request.client.host else "via the Unix socket"
+    """Describe the sender of a request, for the log. The pages show this text in every language."""
+    return request.client.host if request.client is not None and request.client.host else "Unix socket"
 
 
 def has_permission(scope: Scope, permission: Permission) -> bool:

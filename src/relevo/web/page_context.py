@@ -20,7 +20,7 @@ from relevo.observe.sample_history import SeriesKey
 from relevo.observe.snapshot_filter import event_label
 from relevo.web.charts import RANGES, Marker, Timeline, select_range
 from relevo.web.daemon_client import Daemon, send_request
-from relevo.web.i18n import translate, translate_message
+from relevo.web.i18n import translate, translate_label, translate_message
 from relevo.web.incidents import Failover, failovers
 
 A = TypeVar("A")
@@ -112,7 +112,7 @@ class Context:
 
     def label_of(self, event: Event) -> str:
         """Return the object of an event, with the names of its service and server."""
-        return event_label(event, self._names)
+        return translate_label(event_label(event, self._names), self.view.language)
 
     async def settings(self, request: schema.Settings) -> schema.SettingsList:
         return await self._responses.send(request)

@@ -19,7 +19,7 @@ from relevo.observe.explain.routers import WAITING
 from relevo.observe.limit_usage import RESOURCE_LABELS
 from relevo.reload import plan_text
 from relevo.web.action_forms import BUTTONS, PROMPTS
-from relevo.web.i18n import LOCALE, preferred_language, translate, translate_message
+from relevo.web.i18n import LABEL_WORDS, LOCALE, preferred_language, translate, translate_label, translate_message
 from relevo.web.pages.overview import CHARTS
 from relevo.web.pages.service import SERVER_CHARTS
 from relevo.web.rendering import Layout, translate_for
@@ -60,7 +60,7 @@ def translatable_texts() -> set[str]:
         for text in (*SENTENCES.values(), *SHORTER_SENTENCES.values(), *Failure, *(kind.advice for kind in Kind))
         if re.search("[a-z]{2}", text)
     } - TERMS
-    texts |= {*plan_text.HEADINGS.values(), plan_text.MORE}
+    texts |= {*plan_text.HEADINGS.values(), plan_text.MORE, *LABEL_WORDS}
     return texts | reasons | EVENT_STATES
 
 
@@ -88,6 +88,18 @@ def test_override_is_translated_but_its_reason_is_not():
     drained = server(1, override="drain", overridden_by="anna", overridden_at=NOW - 5, override_reason="disk swap")
     (remark,) = explain.remarks(drained, NOW)
     assert translate_message(remark, "es") == "drenado por anna, hace 5.0 s: disk swap"
+
+
+@pytest.mark.parametrize(
+    ("label", "spanish"),
+    [
+        ("server web1 of shop drain on all nodes (web1)", "server web1 de shop drain en todos los nodos (web1)"),
+        ("clock", "reloj"),
+        ("clock (10.0.0.1:123) of proof (UDP 192.0.2.80:123)", "clock (10.0.0.1:123) de proof (UDP 192.0.2.80:123)"),
+    ],
+)
+def test_words_in_the_label_of_an_event_are_translated_but_names_are_not(label, spanish):
+    assert translate_label(label, "es") == spanish
 
 
 def test_translations_have_the_same_placeholders():
