@@ -11,14 +11,14 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.api.client import request_daemon
-from relevo.cli.endpoint_args import EndpointType, server_endpoints, snapshot_for_names, virtual_endpoints
+from relevo.cli.endpoint_args import EndpointType, services_for, snapshot_for_names
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import aligned, echo, json_of
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_names import labelled
 from relevo.model.service_table import Connection, ConnectionFilter
 from relevo.model.subject import Subject, SubjectKind
-from relevo.observe.connection_filters import EndpointArg, connection_filter
+from relevo.observe.connection_filters import EndpointArg, connection_filter, endpoints_of_server, endpoints_of_service
 from relevo.observe.resolve_names import SubjectNames
 
 _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
@@ -59,11 +59,11 @@ def connections(
     A connection must match all the given filters. A persistence template is shown as a connection from port 0. With --drop,
     the client and the server of a TCP connection both receive a reset.
     """
-    servers = server_endpoints(server, run_dir)
+    services = services_for(run_dir, virtual, server)
     filters = [
         replace(connection_filter(client, endpoint, real), state=state.upper(), templates=templates)
-        for endpoint in virtual_endpoints(virtual, run_dir)
-        for real in servers
+        for endpoint in endpoints_of_service(virtual, services)
+        for real in endpoints_of_server(server, services)
     ]
     if protocol:
         filters = [replace(matching, protocol=Protocol(protocol)) for matching in filters]

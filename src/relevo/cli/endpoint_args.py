@@ -13,13 +13,7 @@ from relevo.errors import RelevoError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model.service_names import normalise
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
-from relevo.observe.connection_filters import (
-    EndpointArg,
-    endpoints_of_server,
-    endpoints_of_service,
-    parse_endpoint,
-    parse_endpoint_or_name,
-)
+from relevo.observe.connection_filters import EndpointArg, parse_endpoint, parse_endpoint_or_name
 from relevo.observe.resolve_names import resolve_services
 
 NAMES_TIMEOUT_S: Final = 5.0
@@ -29,7 +23,7 @@ NAMES_TIMEOUT_S: Final = 5.0
 class EndpointType(click.ParamType[EndpointArg | str]):
     """``ADDRESS``, ``NETWORK/LENGTH``, ``ADDRESS:PORT``, ``[IPV6]:PORT`` or ``:PORT``.
 
-    With ``or_group``, a name or a port range is returned unchanged, for ``virtual_endpoints`` or ``server_endpoints``.
+    With ``or_group``, a name or a port range is returned unchanged, for ``endpoints_of_service`` or ``endpoints_of_server``.
     """
 
     name = "end"
@@ -54,24 +48,14 @@ def mark_of(virtual: EndpointArg | str, run_dir: str | None) -> int:
         return 0
     if mark := re.fullmatch(r"mark (\d{1,10})", normalise(virtual)[1]):  # no service needs to have this mark
         return int(mark[1])
-    members = resolve_services(_services(run_dir), virtual)
+    members = resolve_services(services_for(run_dir, virtual), virtual)
     return members[0].mark if len(members) == 1 else 0
 
 
-def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[EndpointArg]:
-    services = _services(run_dir) if isinstance(virtual, str) else ()
-    try:
-        return endpoints_of_service(virtual, services)
-    except ValueError as error:
-        raise click.UsageError(str(error)) from None
-
-
-def server_endpoints(server: EndpointArg | str, run_dir: str | None) -> list[EndpointArg]:
-    return endpoints_of_server(server, _services(run_dir) if isinstance(server, str) else ())
-
-
-def _services(run_dir: str | None) -> tuple[ServiceSnapshot, ...]:
-    return request_daemon(run_dir, schema.Status()).require("balancer").balancer.services
+def services_for(run_dir: str | None, *arguments: object) -> tuple[ServiceSnapshot, ...]:
+    """Return the running services if one of the arguments is a name. Addresses need no request."""
+    has_name = any(isinstance(argument, str) for argument in arguments)
+    return request_daemon(run_dir, schema.Status()).require("balancer").balancer.services if has_name else ()
 
 
 def snapshot_for_names(run_dir: str | None) -> Snapshot | None:

@@ -29,7 +29,7 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.api.schema import TraceReport
 from relevo.cli.connections import labelled_endpoints
-from relevo.cli.endpoint_args import EndpointType, mark_of, snapshot_for_names, virtual_endpoints
+from relevo.cli.endpoint_args import EndpointType, mark_of, services_for, snapshot_for_names
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.daemon.connection_log.records import Record, decode
@@ -40,7 +40,7 @@ from relevo.model.service_names import labelled, server_label, titled
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe import explain
-from relevo.observe.connection_filters import EndpointArg
+from relevo.observe.connection_filters import EndpointArg, connection_filter, endpoints_of_service
 from relevo.observe.health import MAX_LISTED
 from relevo.observe.resolve_names import SubjectNames
 
@@ -74,21 +74,11 @@ def trace(
         raise click.UsageError("--watch cannot be combined with a firewall mark, because connections do not record marks")
     if virtual is None and not watch:
         raise click.UsageError("missing ADDRESS:PORT of the virtual server; only --watch works without it")
-    endpoints = virtual_endpoints(virtual or EndpointArg(), run_dir)
+    endpoints = endpoints_of_service(virtual or EndpointArg(), services_for(run_dir, virtual))
     if udp:
         endpoints = list(dict.fromkeys(endpoint._replace(protocol=Protocol.UDP) for endpoint in endpoints))
     if watch:
-        of_client = ConnectionFilter(client=client.address, client_port=client.port, templates=False)
-        filters = [
-            replace(
-                of_client,
-                protocol=endpoint.protocol,
-                virtual=endpoint.address,
-                virtual_port=endpoint.port,
-                virtual_last_port=endpoint.last_port,
-            )
-            for endpoint in endpoints
-        ]
+        filters = [replace(connection_filter(client, endpoint, EndpointArg()), templates=False) for endpoint in endpoints]
         _watch(run_dir, filters, as_json=as_json)
         return
     # A group may contain both address families.

@@ -50,14 +50,14 @@ def parse_endpoint_or_name(value: str) -> EndpointArg | str:
 
 
 def endpoints_of_service(virtual: EndpointArg | str, services: Sequence[ServiceSnapshot]) -> list[EndpointArg]:
-    """Return the endpoint itself, or the endpoints of the named group's members; ``ValueError`` for a firewall mark."""
+    """Return the endpoint itself, or the endpoints of the named group's members."""
     if isinstance(virtual, EndpointArg):
         return [virtual]
     members = resolve_services(services, virtual)
     if not members:
         raise UnknownName(f"'{virtual}' is neither ADDRESS:PORT nor the name of a virtual server")
     if any(member.mark for member in members):
-        raise ValueError(
+        raise UnknownName(
             f"{virtual} uses a firewall mark, which connections do not record: give the ADDRESS:PORT that its clients connect to"
         )
     return [

@@ -13,6 +13,7 @@ A name can match several objects: an address matches every virtual server that u
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -80,6 +81,15 @@ def resolve(snapshot: Snapshot, name: str, *, substrings: bool = False) -> Resol
         return Resolved(sorry=sorry, servers=[] if sorry else ServerIndex(chosen).resolve(server, substrings=substrings))
     found = _by_primary_names(snapshot, name, is_same) or _by_secondary_names(snapshot, matcher(name))
     return found if found or not substrings else _by_primary_names(snapshot, name, is_substring)
+
+
+def is_word(subject: str, name: str) -> bool:
+    return is_substring(subject, name) and contains_word(names.normalise(name)[1], names.normalise(subject)[1])
+
+
+def contains_word(text: str, word: str) -> bool:
+    """Whether a word occurs other than as part of a longer name, address or port: ``VI_10`` does not contain ``VI_1``."""
+    return re.search(rf"(?<![\w.-]){re.escape(word)}(?![\w-]|\.\w)", text) is not None
 
 
 def resolve_services(services: Sequence[ServiceSnapshot], name: str, *, substrings: bool = False) -> list[ServiceSnapshot]:

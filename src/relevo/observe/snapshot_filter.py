@@ -7,7 +7,6 @@ Everything else that ``health_of`` evaluates is cleared, so any new field that i
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -15,21 +14,12 @@ from msgspec.structs import replace
 
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_names import (
-    Matcher,
-    at_named_port,
-    display_name,
-    is_same,
-    is_substring,
-    matcher,
-    normalise,
-    server_and_service,
-)
+from relevo.model.service_names import Matcher, at_named_port, display_name, is_same, is_substring, matcher, server_and_service
 from relevo.model.snapshot import BgpSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import PLANE_KINDS, derived_problems, problem_label
-from relevo.observe.resolve_names import Comparison, Resolved, SubjectNames, resolve, service_subjects, subjects_of
+from relevo.observe.resolve_names import Comparison, Resolved, SubjectNames, is_word, resolve, service_subjects, subjects_of
 
 SERVER_KINDS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVICE_ON_BACKUP_SERVERS, Kind.SERVERS_DOWN)
 
@@ -165,7 +155,8 @@ def event_filter(
         for resolved in (resolve(snapshot, name, substrings=substrings) for name in names):
             subjects |= subjects_of(snapshot, resolved)
             sessions.update(session.name for session in resolved.sessions)
-    parts = [(_comparison(snapshot, name) if substrings else is_same, name, *server_and_service(name)) for name in names]
+    contains = {name: is_word if snapshot is not None and resolve(snapshot, name) else is_substring for name in names}
+    parts = [(contains[name] if substrings else is_same, name, *server_and_service(name)) for name in names]
 
     def is_owned(event: Event) -> bool:
         if event.kind in (EventKind.GROUP, EventKind.BFD):  # an instance shares the problems of these, but not their transitions
@@ -183,18 +174,6 @@ def event_filter(
         return not names or any(has_text(event, *spelling) for spelling in parts) or is_owned(event)
 
     return matches
-
-
-def _comparison(snapshot: Snapshot | None, name: str) -> Comparison:
-    def is_word(subject: str, text: str) -> bool:
-        return is_substring(subject, text) and contains_word(normalise(text)[1], normalise(subject)[1])
-
-    return is_word if snapshot is not None and resolve(snapshot, name) else is_substring
-
-
-def contains_word(text: str, word: str) -> bool:
-    """Whether a word occurs other than as part of a longer name, address or port: ``VI_10`` does not contain ``VI_1``."""
-    return re.search(rf"(?<![\w.-]){re.escape(word)}(?![\w-]|\.\w)", text) is not None
 
 
 def event_label(event: Event, names: SubjectNames) -> str:

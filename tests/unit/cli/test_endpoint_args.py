@@ -5,12 +5,11 @@ from __future__ import annotations
 import click
 import pytest
 
-from relevo.cli import endpoint_args
-from relevo.cli.endpoint_args import EndpointType, virtual_endpoints
+from relevo.cli.endpoint_args import EndpointType
 from relevo.errors import UnknownName
 from relevo.model import Protocol
-from relevo.observe.connection_filters import EndpointArg
-from tests.unit.observe.snapshots import node, server, service
+from relevo.observe.connection_filters import EndpointArg, endpoints_of_service
+from tests.unit.observe.snapshots import server, service
 
 
 @pytest.mark.parametrize(
@@ -39,14 +38,14 @@ def test_invalid_endpoint_is_rejected(word: str, or_group: bool) -> None:
         EndpointType(or_group=or_group).convert(word, None, None)
 
 
-def test_group_expands_to_its_members_unless_it_has_a_firewall_mark(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_expands_to_its_members_unless_it_has_a_firewall_mark() -> None:
     members = [{"group": "web"}, {"group": "web", "port": 443, "protocol": "UDP"}, {"port": 25}, {"group": "marked", "mark": 7}]
-    monkeypatch.setattr(endpoint_args, "request_daemon", lambda *_: node(*(service(server(1), **member) for member in members)))
-    assert virtual_endpoints("web", None) == [
+    services = [service(server(1), **member) for member in members]
+    assert endpoints_of_service("web", services) == [
         EndpointArg("192.0.2.80", 80, Protocol.TCP),
         EndpointArg("192.0.2.80", 443, Protocol.UDP),
     ]
-    with pytest.raises(click.UsageError, match="firewall mark"):
-        virtual_endpoints("marked", None)
+    with pytest.raises(UnknownName, match="firewall mark"):
+        endpoints_of_service("marked", services)
     with pytest.raises(UnknownName):
-        virtual_endpoints("nonesuch", None)
+        endpoints_of_service("nonesuch", services)

@@ -66,9 +66,9 @@ def test_metrics_do_not_report_a_missing_process_as_working():
 
 def test_commands_report_the_process_instead_of_an_unknown_name():
     with patch.object(endpoint_args, "request_daemon", return_value=NO_BALANCER):
-        for resolve in (endpoint_args.mark_of, endpoint_args.virtual_endpoints, endpoint_args.server_endpoints):
+        for resolve, arguments in ((endpoint_args.mark_of, ("shop", None)), (endpoint_args.services_for, (None, "shop"))):
             with pytest.raises(NoResponse, match=BALANCER_ERROR):
-                resolve("shop", None)
+                resolve(*arguments)
     with patch.object(cluster, "request_daemon", return_value=NO_VRRP):
         assert str(CliRunner().invoke(cluster.status).exception) == VRRP_ERROR
 

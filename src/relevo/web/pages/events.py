@@ -7,8 +7,8 @@ from datetime import timedelta, timezone
 
 from relevo.observe.event_history import Event
 from relevo.observe.parse_time import period
-from relevo.observe.resolve_names import resolve
-from relevo.observe.snapshot_filter import contains_word, event_filter
+from relevo.observe.resolve_names import contains_word, resolve
+from relevo.observe.snapshot_filter import event_filter
 from relevo.web.daemon_client import MAX_CACHED_EVENTS
 from relevo.web.page_context import Context, Page
 from relevo.web.tables import table
