@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -44,8 +44,8 @@ RTNH_F_ONLINK = 4
 """rtnetlink(7): the gateway is on the link, even if it is in none of the link's subnets."""
 
 
-class Backend(ABC):
-    """Provides the hosts for a topology."""
+class Backend:
+    """Provides the hosts for a topology. The methods that are not abstract do nothing, for hosts that share this network."""
 
     name: str
     description: str
@@ -58,15 +58,13 @@ class Backend(ABC):
     def changes(self, topology: Topology, director: Host) -> Changes:
         """Return the changes that adapt a director's file to this backend."""
 
-    @abstractmethod
     def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
         """Return a context in which the sockets and processes that this thread creates belong to ``host``."""
+        return contextlib.nullcontext()
 
-    @abstractmethod
     def set_link(self, host: Host, connected: bool) -> None:
         """Connect a host to its networks, or disconnect it from all of them."""
 
-    @abstractmethod
     def drop_virtual_addresses(self, director: Host) -> None:
         """Remove the VIPs of a crashed director, as a reboot would."""
 
@@ -74,7 +72,6 @@ class Backend(ABC):
     def client_address(self, number: int) -> str:
         """Source address of the client numbered ``number`` (from 0)."""
 
-    @abstractmethod
     def close(self) -> None:
         """Remove the hosts."""
 
@@ -142,23 +139,9 @@ class LoopbackBackend(Backend):
             return address
         return self._address(address)
 
-    @contextlib.contextmanager
-    def inside(self, host: Host) -> Iterator[None]:
-        """Do nothing: all hosts share the local network namespace."""
-        yield
-
-    def set_link(self, host: Host, connected: bool) -> None:
-        """Do nothing: loopback addresses have no links, so a crash only terminates the processes."""
-
-    def drop_virtual_addresses(self, director: Host) -> None:
-        """Do nothing: all loopback addresses are always local."""
-
     def client_address(self, number: int) -> str:
         """Clients are 127.7.0.1 and up."""
         return f"127.7.{(number + 1) // 256}.{(number + 1) % 256}"
-
-    def close(self) -> None:
-        """Do nothing: no hosts were created."""
 
 
 class NamespaceBackend(Backend):

@@ -9,7 +9,6 @@ A file names interfaces and addresses, but does not describe the cabling. The fi
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
 from itertools import count
@@ -73,7 +72,7 @@ def interface_names(first: Configuration, model: Configuration) -> dict[str, str
 def name_pending_interfaces(model: Configuration) -> dict[str, str]:
     """Return an interface for each instance that names none, by instance. VIPs in one network share their interface."""
     named = [name for name in _named_interfaces(model) if not vip_of_pending(name)]
-    unused = (name for number in itertools.count() if (name := f"eth{number}") not in named)
+    unused = (name for number in count() if (name := f"eth{number}") not in named)
     by_network = {_network_of(address): name for name, address, _ in _bound_addresses(model) if address and name in named}
     names = {}
     for instance in model.vrrp_instances:

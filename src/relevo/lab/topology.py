@@ -260,8 +260,7 @@ def _ipv4_services(models: list[Configuration]) -> list[VirtualServer]:
 
 
 def _server_addresses(service: VirtualServer) -> list[str]:
-    sorry = [service.sorry_server.address] if service.sorry_server else []
-    return [*(server.endpoint.address for server in service.real_servers), *sorry]
+    return [address for address, _ in _forwarding_by_server(service)]
 
 
 def _service_addresses(models: list[Configuration]) -> list[str]:

@@ -14,6 +14,7 @@ from relevo.api.client import send_request
 from relevo.lab.client import PROBE_S, Prober, read_server_name, still_alive
 from relevo.lab.steps.context import NO_RESPONSE, Step, StepFailed, Steps
 from relevo.lab.steps.expectations import SLACK_S
+from relevo.lab.steps.failover import AFTER_S, BEFORE_S
 from relevo.lab.topology import Host
 from relevo.model import VirtualServer
 
@@ -24,9 +25,6 @@ NEW_SESSION_S = 15.0
 """Time limits for the router to learn a director's routes: after the start, and after a crash."""
 SYNC_S = 1.5
 """Time for a new connection to reach the other directors. Connection sync takes at most a second."""
-BEFORE_S = 0.3
-AFTER_S = 0.7
-"""Seconds of probing before and after a node leaves, so that responses enclose the interruption."""
 REQUESTS = 60
 """Number of requests from new clients after a node returns. None may fail."""
 OPEN_CONNECTIONS = 60
