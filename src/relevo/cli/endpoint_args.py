@@ -13,7 +13,7 @@ from relevo.errors import RelevoError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model.service_names import normalise
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
-from relevo.observe.connection_filters import EndpointArg, parse_endpoint, parse_endpoint_or_name
+from relevo.observe.connection_filters import EndpointArg, parse_endpoint
 from relevo.observe.resolve_names import resolve_services
 
 NAMES_TIMEOUT_S: Final = 5.0
@@ -37,7 +37,7 @@ class EndpointType(click.ParamType[EndpointArg | str]):
         if not value.strip():  # probably an unset shell variable, which --drop must not treat as "any"
             self.fail("the value is empty", param, ctx)
         try:
-            return parse_endpoint_or_name(value) if self._or_group else parse_endpoint(value)
+            return parse_endpoint(value, or_name=self._or_group)
         except ValueError as error:
             self.fail(str(error), param, ctx)
 

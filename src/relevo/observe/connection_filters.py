@@ -24,8 +24,8 @@ class EndpointArg(NamedTuple):
     """The last port of a range that starts at ``port``."""
 
 
-def parse_endpoint(value: str) -> EndpointArg:
-    """Parse an endpoint in any notation that Relevo prints (``model.service_names``); ``ValueError`` if it is invalid."""
+def parse_endpoint(value: str, *, or_name: bool = False) -> EndpointArg | str:
+    """Parse an endpoint in any notation that Relevo prints. With ``or_name``, return a name or a port range unchanged."""
     protocol, rest = normalise(server_and_service(value)[0])
     # A value with several colons and no brackets is an IPv6 address without a port.
     parts = re.fullmatch(r"\[([^\]]*)\](?::(\d{1,6}))?", rest) or re.fullmatch(r"([^:]*):(\d{1,6})", rest)
@@ -36,17 +36,9 @@ def parse_endpoint(value: str) -> EndpointArg:
         ConnectionFilter(client=address).predicate()
         return EndpointArg(address, port, Protocol(protocol.upper()) if protocol else None)
     except ValueError:
-        raise ValueError(f"'{value}' is not ADDRESS, NETWORK/LENGTH, ADDRESS:PORT, [IPV6]:PORT or :PORT") from None
-
-
-def parse_endpoint_or_name(value: str) -> EndpointArg | str:
-    """Like ``parse_endpoint``, but return a name or a port range unchanged."""
-    try:
-        return parse_endpoint(value)
-    except ValueError:
-        if re.fullmatch(r"[^:]*[^\W\d_][^:]*|.+:\d+-\d+|\S+ \(.+\)", normalise(server_and_service(value)[0])[1]):
+        if or_name and re.fullmatch(r"[^:]*[^\W\d_][^:]*|.+:\d+-\d+|\S+ \(.+\)", rest):
             return value
-        raise
+        raise ValueError(f"'{value}' is not ADDRESS, NETWORK/LENGTH, ADDRESS:PORT, [IPV6]:PORT or :PORT") from None
 
 
 def endpoints_of_service(virtual: EndpointArg | str, services: Sequence[ServiceSnapshot]) -> list[EndpointArg]:

@@ -143,7 +143,7 @@ def _impact_of_failover(name: str, snapshot: Snapshot) -> ImpactPreview:
     is_master = any(member.state == VrrpState.MASTER for member in members)
     not_master = None if is_master else Reason(ReasonKind.NOT_MASTER_OF, (snapshot.router_id, name))
     if refusal := not_master or no_successor or failover_objection(snapshot, members):
-        return ImpactPreview([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected", is_possible=False)
+        return ImpactPreview([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected", False)
     balancer, node, moved = snapshot.balancer, snapshot.router_id, ", ".join(names)
     if len(balancer.directors) == 2:
         sentences = [

@@ -64,9 +64,6 @@ class SnapshotCache:
                 self._fetched_at = time.monotonic()
         return self._cached
 
-    async def raw(self) -> bytes:
-        return (await self.get()).raw
-
     async def snapshot(self) -> Snapshot:
         snapshot = (await self.get()).snapshot
         self.name = snapshot.router_id

@@ -6,6 +6,7 @@ Labels in capitals are not translated, like the states in logs and emails. An un
 from __future__ import annotations
 
 import enum
+from functools import cached_property
 from typing import Final
 
 from relevo.observe.event_history import EventState
@@ -23,12 +24,10 @@ class Tone(enum.StrEnum):
     NEUTRAL = "neutral"
     GOOD = "good"
 
-    @property
+    @cached_property
     def rank(self) -> int:
-        return _RANKS[self]
+        return list(Tone).index(self)
 
-
-_RANKS: Final = {tone: rank for rank, tone in enumerate(Tone)}
 
 _STATES: Final = {
     Tone.BAD: (

@@ -89,7 +89,7 @@ class Context:
         self.events = events
         self.now = snapshot.taken_at
         self.daemon = daemon
-        self._responses = responses
+        self.responses = responses
 
     def translate(self, text: str) -> str:
         return translate(text, self.view.language)
@@ -114,21 +114,17 @@ class Context:
         """Return the object of an event, with the names of its service and server."""
         return translate_label(event_label(event, self._names), self.view.language)
 
-    async def settings(self, request: schema.Settings) -> schema.SettingsList:
-        return await self._responses.send(request)
-
     async def timeline(self, keys: Iterable[SeriesKey]) -> Timeline:
         """Return these series over the requested time range, with markers for failovers and reloads."""
         range_key = select_range(self.view.parameter("range"), self.now - self.snapshot.started_at)
-        samples = await self._responses.send(schema.Charts(RANGES[range_key].seconds, tuple(keys)))
+        samples = await self.responses.send(schema.Charts(RANGES[range_key].seconds, tuple(keys)))
         markers = [Marker(each.at, "failover", self._describe(each)) for each in self.failovers]
         reloads = (event for event in self.events if event.kind is EventKind.RELOAD and event.state == EventState.DONE)
         markers += (Marker(event.at, "reload", self.translate("Configuration reload")) for event in reloads)
         return Timeline(range_key, self.now, samples, markers)
 
     def _describe(self, failover: Failover) -> str:
-        sentence = Sentence("Failover: {reason}", reason=failover.reason)
-        return translate_message(sentence, self.view.language)
+        return translate_message(Sentence("Failover: {reason}", reason=failover.reason), self.view.language)
 
 
 Handler = Callable[[Context], Awaitable[Page]]

@@ -26,9 +26,6 @@ class Sentence:
     def __str__(self) -> str:
         return self.template.format(**self.values)
 
-    def __repr__(self) -> str:
-        return f"Sentence({str(self)!r})"
-
 
 def format_duration(seconds: float) -> str:
     """Format a duration in its two largest units."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, cast
 
 from relevo.api import schema
 from relevo.errors import ControlError
@@ -20,17 +20,16 @@ async def connections(context: Context) -> Page:
         error, response = "", await _matching(context)
     except (ValueError, ControlError) as failure:
         error, response = str(failure), schema.ConnectionList()
-    balancer = context.snapshot.balancer
-    names = {service.endpoint: service.display_name for service in balancer.services if service.display_name}
-    names |= {server.endpoint: server.display_name for server in balancer.servers if server.display_name}
+    named = (*context.snapshot.balancer.services, *context.snapshot.balancer.servers)
+    names = {each.endpoint: each.display_name for each in named if each.display_name}
     return Page("connections", context.translate("Connections"), {"error": error, "response": response, "names": names})
 
 
 async def _matching(context: Context) -> schema.ConnectionList:
     view, services = context.view, context.snapshot.require("balancer").balancer.services
-    client = filters.parse_endpoint(view.parameter("client"))
-    virtuals = filters.endpoints_of_service(filters.parse_endpoint_or_name(view.parameter("virtual")), services)
-    servers = filters.endpoints_of_server(filters.parse_endpoint_or_name(view.parameter("server")), services)
+    client = cast(filters.EndpointArg, filters.parse_endpoint(view.parameter("client")))
+    virtuals = filters.endpoints_of_service(filters.parse_endpoint(view.parameter("virtual"), or_name=True), services)
+    servers = filters.endpoints_of_server(filters.parse_endpoint(view.parameter("server"), or_name=True), services)
     if len(virtuals) * len(servers) > MAX_FILTERS:
         raise ValueError(context.translate("The names stand for too many addresses and ports. Enter one address."))
     selections = dict.fromkeys(filters.connection_filter(client, virtual, server) for virtual in virtuals for server in servers)

@@ -70,7 +70,7 @@ async def service(context: Context) -> Page:
         "charts": charts,
         "lacks_history": timeline.lacks(_series_of(drawn)),
         "servers": table(matching, context.view, SORT_KEYS),
-        "settings": (await context.settings(schema.Settings(row.of.name))).blocks,
+        "settings": (await context.responses.send(schema.Settings(row.of.name))).blocks,
         "events": _events(row.title, context),
     }
     return Page("service", row.name, values)
@@ -96,7 +96,7 @@ async def server(context: Context) -> Page:
         "lacks_history": timeline.lacks(_series_of([row])),
         "settings": ()
         if row.of.role is ServerRole.SORRY
-        else (await context.settings(schema.Settings(parent.of.name, endpoint))).blocks,
+        else (await context.responses.send(schema.Settings(parent.of.name, endpoint))).blocks,
         "events": _events(subject, context),
     }
     return Page("server", row.name, values)
