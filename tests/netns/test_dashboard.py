@@ -19,7 +19,7 @@ import pytest
 
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
-from tests.netns.browser import chromium, emulate_colour_scheme, emulate_screen, fresh_tab, text
+from tests.netns.browser import chromium, emulate_colour_scheme, emulate_screen, fresh_tab, press, text
 from tests.netns.conftest import build, run_all
 from tests.netns.example_cluster import WEB, WEB_URL, client_of, with_web
 from tests.scale import sized
@@ -86,20 +86,6 @@ def sign_in(session: Any) -> None:
 
 def checkbox_of(session: Any, server: str) -> Any:
     return session.find_element("css selector", f"input[type=checkbox][value='{server}']")
-
-
-def press(session: Any, button: str, within: str = "") -> None:
-    """Click a button; retry if a live update replaces it at the same moment."""
-    gone = pytest.importorskip("selenium.common.exceptions").WebDriverException
-
-    def pressed() -> bool:
-        try:
-            session.find_element("xpath", f"{within}//button[.='{button}']").click()
-        except gone:
-            return False
-        return True
-
-    wait_until(pressed, 10, f"the button {button} is clicked")
 
 
 def test_page_updates_live_and_requests_no_other_host(web_cluster: Cluster, session: Any) -> None:
@@ -174,7 +160,7 @@ def test_drain_requires_the_token_and_a_confirmation(session: Any) -> None:
         session.find_element("name", "reason").send_keys("disk swap")
         press(session, confirmation)
         wait_until(lambda state=state: f"192.168.6.4:80 {state}" in text(session), 10, f"the page shows {state}")  # type: ignore[misc]
-    assert session.current_url == WEB_URL + SERVICE
+    assert session.current_url == f"{WEB_URL}{SERVICE}#do-192.168.6.4%3A80"
 
 
 def test_chart_values_can_be_read_with_the_keyboard(session: Any) -> None:

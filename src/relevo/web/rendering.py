@@ -187,10 +187,11 @@ def require_login(request: Request) -> Response | None:
 def local_url(url: str) -> str:
     """Reduce a URL to a local one, so that a form cannot redirect to another site."""
     path, query = path_and_query(url)
+    fragment = url.partition("#")[2]
     path = "/" + path.lstrip("/")  # to a browser, //name is another site
     if path == "/do":  # the referrer of the links on an error page; it accepts only a form
         return "/"
-    return quote(path, safe="/") + (f"?{query}" if query else "")
+    return quote(path, safe="/") + (f"?{query}" if query else "") + (f"#{fragment}" if fragment else "")
 
 
 def path_and_query(url: str) -> tuple[str, str]:
