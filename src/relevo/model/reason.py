@@ -115,7 +115,6 @@ class ReasonKind(enum.StrEnum):
     ADVERTS_ON_OTHER_LINK = "adverts_on_other_link", "its adverts still arrive on another network"
     FENCING_TURN = "fencing_turn", "the peer may be fencing this node; waiting for one fence_timeout"
     FENCE_SCRIPT_RUNNING = "fence_script_running", "fence_script is still running"
-    NOT_MASTER_OF = "not_master_of", "{} is not master of {}"
     PEER_NOT_READY = "peer_not_ready", "peer {} is in FAULT state, starting or stopping"
     PEER_SERVICE_FAILS = "peer_service_fails", "the local service of peer {} has failed"
     FAILS_ONLY_ON_PEER = "fails_only_on_peer", "{} passes here, but fails on peer {}"

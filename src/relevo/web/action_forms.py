@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 from relevo.api import schema
 from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import ServerMode
-from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_names import server_label, service_label
 from relevo.model.service_table import SyncState
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
@@ -139,11 +138,13 @@ def _impact_of_failover(name: str, snapshot: Snapshot) -> ImpactPreview:
     members = [instance for instance in snapshot.vrrp.instances if instance.name in names]
     if not members:
         return ImpactPreview([], "")
+    if all(member.state != VrrpState.MASTER for member in members):
+        sentence = Sentence("The failover would be rejected: {node} is not master of {name}.", node=snapshot.router_id, name=name)
+        return ImpactPreview([sentence], "rejected", is_possible=False)
     no_successor = next((member.no_successor for member in members if member.no_successor), None)
-    is_master = any(member.state == VrrpState.MASTER for member in members)
-    not_master = None if is_master else Reason(ReasonKind.NOT_MASTER_OF, (snapshot.router_id, name))
-    if refusal := not_master or no_successor or failover_objection(snapshot, members):
-        return ImpactPreview([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected", False)
+    if refusal := no_successor or failover_objection(snapshot, members):
+        sentence = Sentence("The failover would be rejected: {reason}", reason=refusal)
+        return ImpactPreview([sentence], "rejected", is_possible=False)
     balancer, node, moved = snapshot.balancer, snapshot.router_id, ", ".join(names)
     if len(balancer.directors) == 2:
         sentences = [

@@ -23,8 +23,9 @@ from relevo.observe.explain import Sentence
 LANGUAGES: Final = ("en", "es")
 MAX_TAGS: Final = 20
 """Maximum number of ``Accept-Language`` tags to parse. Browsers send a few, but a header can hold thousands."""
-LABEL_WORDS: Final = ("of all instances", "on all nodes", "drop connections", "connections", "clock", "of")
-_LABEL_WORD: Final = re.compile(rf"(?<!\S)(?:{'|'.join(LABEL_WORDS)})(?! \(|\S)")  # "clock (ADDRESS)" is a name
+WHOLE_LABELS: Final = ("connections", "clock", "drop connections")
+LABEL_WORDS: Final = ("of all instances", "on all nodes", "of")
+_LABEL_WORD: Final = re.compile(rf"^(?:{'|'.join(WHOLE_LABELS)})$|(?<= )(?:{'|'.join(LABEL_WORDS)})(?!\S)")
 LOCALE: Final = Path(__file__).with_name("locale")
 CATALOGUES: Final = {
     language: gettext.GNUTranslations(io.BytesIO(release_archive.read_bytes(LOCALE / language / "LC_MESSAGES" / "relevo.mo")))

@@ -91,7 +91,8 @@ class Incident(NamedTuple):
 def _object_of(event: Event) -> tuple[str, ...]:
     if event.kind is EventKind.DIRECTOR:  # a peer has only its address until its first hello, and then "NAME (ADDRESS)"
         return event.kind, event.name.rpartition("(")[2].removesuffix(")")
-    return event.kind, event.name, event.reason if event.kind is EventKind.PROBLEM else event.server
+    # A subject can have several problems. Their details, after the colon, may change while they last.
+    return event.kind, event.name, event.reason.partition(": ")[0] if event.kind is EventKind.PROBLEM else event.server
 
 
 def failovers(events: Sequence[Event], snapshot: Snapshot, nodes: Sequence[Node]) -> list[Failover]:

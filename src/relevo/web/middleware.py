@@ -15,7 +15,7 @@ from starlette.requests import HTTPConnection
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from relevo.errors import ControlError, DaemonInternalError, NoResponse, UnknownName
+from relevo.errors import DaemonInternalError, NoResponse, UnknownName
 from relevo.web.access_control import AccessPolicy, Permission
 
 SECURITY_HEADERS: Final = {
@@ -37,10 +37,6 @@ STATUSES: Final = {
     DaemonInternalError: HTTPStatus.INTERNAL_SERVER_ERROR,
 }
 """The HTTP status for each type of daemon error. All other errors return 409 Conflict."""
-
-
-def daemon_error_response(error: ControlError) -> Response:
-    return error_response(STATUSES.get(type(error), HTTPStatus.CONFLICT), str(error))
 
 
 def error_response(status: HTTPStatus, reason: str) -> Response:

@@ -118,13 +118,11 @@ class Context:
         """Return these series over the requested time range, with markers for failovers and reloads."""
         range_key = select_range(self.view.parameter("range"), self.now - self.snapshot.started_at)
         samples = await self.responses.send(schema.Charts(RANGES[range_key].seconds, tuple(keys)))
-        markers = [Marker(each.at, "failover", self._describe(each)) for each in self.failovers]
+        causes = ((each.at, Sentence("Failover: {reason}", reason=each.reason)) for each in self.failovers)
+        markers = [Marker(at, "failover", translate_message(cause, self.view.language)) for at, cause in causes]
         reloads = (event for event in self.events if event.kind is EventKind.RELOAD and event.state == EventState.DONE)
         markers += (Marker(event.at, "reload", self.translate("Configuration reload")) for event in reloads)
         return Timeline(range_key, self.now, samples, markers)
-
-    def _describe(self, failover: Failover) -> str:
-        return translate_message(Sentence("Failover: {reason}", reason=failover.reason), self.view.language)
 
 
 Handler = Callable[[Context], Awaitable[Page]]

@@ -130,8 +130,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "DOWN for 30 s: total server weight 0, quorum 1. No server is available to clients, and there is no sorry server. 1 of 1 "
      "servers receive no new connections: 10.0.0.1:80 TCP_CHECK: connection refused."),
     (virtual(*[server(2, override="maint", **DOWN)] * 6), virtual(),
-     "6 of 7 servers receive no new connections: 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; "
-     "10.0.0.2:80 maint; …."),
+     "6 of 7 servers receive no new connections: " + "10.0.0.2:80 maint and TCP_CHECK: connection refused; " * 5 + "…."),
     (virtual(listen_error="in use", balancer={"plane_error": "gone"}), virtual(),
      "DOWN, although it has quorum: total server weight 1, quorum 1. "
      "It is not listening: in use. The data plane has failed: gone."),

@@ -19,7 +19,7 @@ from relevo.observe.explain.routers import WAITING
 from relevo.observe.limit_usage import RESOURCE_LABELS
 from relevo.reload import plan_text
 from relevo.web.action_forms import BUTTONS, PROMPTS
-from relevo.web.i18n import LABEL_WORDS, LOCALE, preferred_language, translate, translate_label, translate_message
+from relevo.web.i18n import LABEL_WORDS, LOCALE, WHOLE_LABELS, preferred_language, translate, translate_label, translate_message
 from relevo.web.pages.overview import CHARTS
 from relevo.web.pages.service import SERVER_CHARTS
 from relevo.web.rendering import Layout, translate_for
@@ -60,7 +60,7 @@ def translatable_texts() -> set[str]:
         for text in (*SENTENCES.values(), *SHORTER_SENTENCES.values(), *Failure, *(kind.advice for kind in Kind))
         if re.search("[a-z]{2}", text)
     } - TERMS
-    texts |= {*plan_text.HEADINGS.values(), plan_text.MORE, *LABEL_WORDS}
+    texts |= {*plan_text.HEADINGS.values(), plan_text.MORE, *LABEL_WORDS, *WHOLE_LABELS}
     return texts | reasons | EVENT_STATES
 
 

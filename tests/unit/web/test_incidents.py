@@ -132,7 +132,7 @@ def test_incident_is_resolved_once_each_failed_object_has_recovered():
     [
         ("director", ("192.0.2.2", "UNREACHABLE", ""), ("lb2 (192.0.2.2)", "REACHABLE", ""), True),
         ("director", ("192.0.2.3", "UNREACHABLE", ""), ("lb2 (192.0.2.2)", "REACHABLE", ""), False),
-        ("problem", ("VI_1", "CRITICAL", "one problem"), ("VI_1", "RESOLVED", "one problem"), True),
+        ("problem", ("VI_1", "CRITICAL", "one problem: 3 lost"), ("VI_1", "RESOLVED", "one problem: 7 lost"), True),
         ("problem", ("VI_1", "CRITICAL", "one problem"), ("VI_1", "RESOLVED", "another problem"), False),
     ],
 )

@@ -145,7 +145,7 @@ def idle_reason(real: ServerSnapshot, now: float) -> Reason | str:
     if failed is None:
         return describe_override(real, now) or "weight 0"
     result = Reason(ReasonKind.OF, (failed.kind, failed.why or failed.last_result or "-"))
-    return Reason(ReasonKind.EACH, (describe_override(real, now), result)) if _is_stopped(real) else result
+    return Reason(ReasonKind.AND, (describe_override(real, now), result)) if _is_stopped(real) else result
 
 
 def describe_override(real: ServerSnapshot, now: float) -> Reason | str:

@@ -20,8 +20,9 @@ async def connections(context: Context) -> Page:
         error, response = "", await _matching(context)
     except (ValueError, ControlError) as failure:
         error, response = str(failure), schema.ConnectionList()
-    named = (*context.snapshot.balancer.services, *context.snapshot.balancer.servers)
-    names = {each.endpoint: each.display_name for each in named if each.display_name}
+    balancer = context.snapshot.balancer
+    names = {service.endpoint: service.display_name for service in balancer.services if service.display_name}
+    names |= {server.endpoint: server.display_name for server in balancer.servers if server.display_name}
     return Page("connections", context.translate("Connections"), {"error": error, "response": response, "names": names})
 
 
