@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.conftest import program
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from selenium.webdriver import Chrome
@@ -83,3 +84,21 @@ def emulate_screen(session: Chrome, width: int, height: int) -> None:
 
 def text(session: Any) -> str:
     return " ".join(session.execute_script("return document.body ? document.body.innerText : ''").split())
+
+
+def wait_for_text(session: Any, expected: str, limit_s: float = 20.0) -> None:
+    wait_until(lambda: expected in text(session), limit_s, lambda: f"the page shows '{expected}', but has: {text(session)}")
+
+
+def press(session: Any, button: str, within: str = "") -> None:
+    """Click a button; retry if a live update replaces it at the same moment."""
+    gone = pytest.importorskip("selenium.common.exceptions").WebDriverException
+
+    def pressed() -> bool:
+        try:
+            session.find_element("xpath", f"{within}//button[.='{button}']").click()
+        except gone:
+            return False
+        return True
+
+    wait_until(pressed, 10, f"the button {button} is clicked")

@@ -5,6 +5,8 @@ import signal
 import pytest
 
 from relevo.node.vrrp.heartbeat.established_master import CONFIRM_S
+from tests.netns.browser import chromium, text, wait_for_text
+from tests.netns.example_cluster import WEB_URL
 from tests.netns.local_service_rig import WaitingClients, site
 from tests.releases.builds import WORKING_TREE, built_release
 from tests.support.daemon import LIMIT_S
@@ -18,11 +20,11 @@ GATEWAY = "192.0.2.254"
 CLIENTS = 10
 
 
-def start_pair(site, sources=(WORKING_TREE, WORKING_TREE)):
+def start_pair(site, sources=(WORKING_TREE, WORKING_TREE), *, web=False):
     """Return the master, which runs the first source, and the backup."""
     for node, source, state in zip(site.nodes, sources, ("MASTER", "BACKUP"), strict=True):
         node.start_haproxy()
-        node.file.write_text(site.configuration(node))
+        node.file.write_text(site.configuration(node) + ("web {\n listen 127.0.0.1\n}\n" if web else ""))
         node.start(cwd=source)
         node.wait_for_state(state)
     for node in site.nodes:
@@ -39,8 +41,8 @@ def seconds_in_state(node):
     return snapshot.taken_at - snapshot.vrrp.instances[0].since_at
 
 
-def await_event(node, text):
-    wait_until(lambda: text in node.command("events", "VI_1").stdout, LIMIT_S, node.log)
+def await_event(node, expected):
+    wait_until(lambda: expected in node.command("events", "VI_1").stdout, LIMIT_S, node.log)
 
 
 @pytest.mark.parametrize(
@@ -58,6 +60,25 @@ def test_both_nodes_report_the_result_of_the_check_and_its_evidence(site, fail, 
     for node in site.nodes:
         await_event(node, cause)
         assert "preempted" not in node.command("events", "VI_1").stdout
+
+
+@pytest.mark.full
+def test_dashboards_of_both_nodes_show_the_failed_check_and_offer_no_failover_to_it(site):
+    master, backup = start_pair(site, web=True)
+    master.kill_haproxy()
+    site.wait_for_holder(backup)
+    for node, objection in ((master, "lb1 is not master of VI_1"), (backup, "the local service of peer 192.0.2.1 has failed")):
+        with node.host.inside(), chromium() as session:
+            session.get(WEB_URL)
+            wait_for_text(session, "Last failover lb1 → lb2")
+            cause = text(session).partition("Last failover")[2].partition("Recent incidents")[0]
+            assert "vrrp_script haproxy failed" in cause
+            assert "connection refused" in cause
+            assert "preempted" not in text(session)
+            session.get(f"{WEB_URL}/change?do=failover&instance=VI_1")
+            assert objection in text(session).partition("The failover would be rejected")[2], text(session)
+            assert session.find_elements("css selector", "main button") == []
+        assert "preempted" not in node.command("status").stdout
 
 
 @pytest.mark.parametrize("is_master_cut_off", [False, True], ids=["backup", "master"])
