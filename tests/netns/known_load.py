@@ -21,8 +21,8 @@ from relevo.lab.cluster import Cluster
 NODE = "node"
 """The subject of the totals. The other subjects are the names of services and servers."""
 REQUEST = b"GET / HTTP/1.1\r\nHost: test\r\nPadding: " + b"x" * 600 + b"\r\nConnection: %s\r\n\r\n"
-HEADER_BYTES = 52
-"""IPv4 and TCP headers with the timestamp option. A SYN has 8 more bytes of options."""
+HEADER_BYTES, SYN_OPTION_BYTES = 52, 8
+"""IPv4 and TCP headers with the timestamp option, and the further options of a SYN."""
 SEGMENTS = struct.Struct("136x2I")
 """``tcpi_segs_out`` and ``tcpi_segs_in`` of ``struct tcp_info``."""
 TIMEOUT_S = 20.0
@@ -105,8 +105,8 @@ class KnownLoad:
                 received += len(chunk)
             segments = SEGMENTS.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, SEGMENTS.size))
         packets_in, packets_out = (count + 1 for count in segments)  # the client's FIN and its ACK follow
-        bytes_in = len(REQUEST % b"keep-alive" + REQUEST % b"close") + HEADER_BYTES * packets_in + 8
-        bytes_out = received + HEADER_BYTES * packets_out + 8
+        bytes_in = len(REQUEST % b"keep-alive" + REQUEST % b"close") + HEADER_BYTES * packets_in + SYN_OPTION_BYTES
+        bytes_out = received + HEADER_BYTES * packets_out + SYN_OPTION_BYTES
         self._record(
             service, server, active=-1, packets_in=packets_in, packets_out=packets_out, bytes_in=bytes_in, bytes_out=bytes_out
         )

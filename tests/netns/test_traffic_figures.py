@@ -21,14 +21,14 @@ from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.topology import Host
-from tests.netns.conftest import build, run_relevo
+from tests.netns.conftest import START_LIMIT_S, build, run_relevo, wait_for_state
 from tests.netns.example_cluster import get, start_prometheus
-from tests.netns.known_load import NODE, KnownLoad
+from tests.netns.known_load import HEADER_BYTES, NODE, SYN_OPTION_BYTES, KnownLoad
 from tests.support.daemon import write_key
 from tests.support.waiting import wait_until
 from tests.unit.web.grafana import PANELS
 
-pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
+pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 TOLERANCE = 0.05
 WINDOW_S = 30
@@ -102,7 +102,7 @@ def configuration(number: int, secret: Path) -> str:
 
 
 @pytest.fixture
-def outputs(tmp_path: Path) -> Iterator[Outputs]:
+def outputs(tmp_path: Path, ebpf: None) -> Iterator[Outputs]:
     secret = write_key(tmp_path / "key")
     files = [tmp_path / f"lb{number + 1}.conf" for number in range(2)]
     for number, file in enumerate(files):
@@ -353,10 +353,14 @@ def read_under_steady_load(
     pytest.fail("the host is too busy for a steady load")
 
 
+def load_on(cluster: Cluster) -> KnownLoad:
+    addresses = {address: server for _, _, servers in SERVICES.values() for server, (address, _) in servers.items()}
+    return KnownLoad(cluster, {host.name: addresses.get(host.address, "") for host in cluster.topology.hosts()})
+
+
 @pytest.mark.alone  # other tests delay the client, whose load must be steady
 def test_every_view_matches_the_load_within_five_percent(outputs: Outputs) -> None:
-    addresses = {address: server for _, _, servers in SERVICES.values() for server, (address, _) in servers.items()}
-    load = KnownLoad(outputs.cluster, {host.name: addresses.get(host.address, "") for host in outputs.cluster.topology.hosts()})
+    load = load_on(outputs.cluster)
     wrong = []
     with load.running(
         (30, partial(load.request, "nat", (VIP, 80), hold=150)),
@@ -377,3 +381,58 @@ def test_every_view_matches_the_load_within_five_percent(outputs: Outputs) -> No
         copies = sum(server.active for server in outputs.cluster.snapshot(outputs.backup).balancer.servers)
         assert copies > load.total(NODE)["active"] / 2, "the backup has copies that a view could count twice"
     assert not wrong, "\n".join(wrong)
+
+
+# -- the dashboard on the other data planes --------------------------------------------------------------------------------
+
+IPVS_RATE_TOLERANCE = 0.2 + TOLERANCE
+"""The kernel updates the counters every two seconds, and a rate covers ten."""
+
+
+@pytest.fixture
+def lone_master(tmp_path: Path, plane: str) -> Iterator[Outputs]:
+    """One node without connection sync. The proxy has no DR."""
+    text = re.sub(r"(?m)^ *(directors|heartbeat_timeout|lvs_sync_|connection_table_size).*\n", "", configuration(0, tmp_path))
+    text = text.replace("data_plane ebpf", f"data_plane {plane}")
+    file = tmp_path / "lb1.conf"
+    file.write_text(text.replace("lb_kind DR", "lb_kind NAT") if plane == "proxy" else text)
+    with build(NamespaceBackend(), (str(file),), 1.0) as cluster:
+        (master,) = cluster.topology.directors
+        cluster.start_servers()
+        cluster.start_director(master)
+        wait_for_state(cluster, master, "MASTER", START_LIMIT_S)
+        wait_until(lambda: all(real.in_plane for real in cluster.snapshot(master).balancer.servers), 60, "the servers are added")
+        assert cluster.snapshot(master).balancer.plane == plane
+        yield Outputs(cluster, master, master)
+
+
+def counted_on(plane: str, load: KnownLoad, subject: str, quantity: str, at: float) -> float | None:
+    """Like ``counted``, with what the manual states for this data plane."""
+    match plane, quantity:
+        case ("ipvs", "refused") | ("proxy", "packets_in" | "packets_out"):
+            return None
+        case "proxy", "bytes_in" | "bytes_out":  # only the payload
+            total = load.total(subject, at - WINDOW_S, at)
+            packets, finished = total[quantity.replace("bytes", "packets")], total["connections"] - total["active"]
+            return (total[quantity] - HEADER_BYTES * packets - SYN_OPTION_BYTES * finished) / WINDOW_S
+    return counted(load, subject, quantity, at)
+
+
+@pytest.mark.alone
+@pytest.mark.parametrize("plane", ["ipvs", "proxy"], indirect=True)
+def test_dashboard_matches_the_load(lone_master: Outputs, plane: str) -> None:
+    load = load_on(lone_master.cluster)
+    with load.running(  # a user-mode kernel has one slow CPU
+        (9, partial(load.request, "nat", (VIP, 80), hold=60)),
+        (8, partial(load.request, "dr", (VIP, 8080), hold=60)),
+        (10, partial(load.overload, "full", "full1", (VIP, 25), LIMIT)),
+    ):
+        figures, start, end = read_under_steady_load(dashboard, lone_master, load)
+    wrong = []
+    for subject, quantity, shown in figures:
+        # The web process caches a snapshot, and the counters of ipvs are up to two seconds older.
+        references = [counted_on(plane, load, subject, quantity, at) for at in (start - 5, end)]
+        if deviation(shown, references) > (IPVS_RATE_TOLERANCE if plane == "ipvs" and quantity in RATES else TOLERANCE):
+            wrong.append(f"{quantity} of {subject} is {shown}, but the client counted {references}")
+    assert not wrong, "\n".join(wrong)
+    assert {quantity for _, quantity, _ in figures} >= set(WEB_LABELS.values())

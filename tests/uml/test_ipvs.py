@@ -81,6 +81,13 @@ def test_service_without_successful_clients_is_critical(ran: CommandResult) -> N
 
 
 @pytest.mark.full
+@pytest.mark.uml(*PYTEST, "tests/netns/test_traffic_figures.py::test_dashboard_matches_the_load[ipvs]")
+def test_dashboard_figures_match_the_load(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "1 passed" in ran.output, ran.output[-6000:]
+
+
+@pytest.mark.full
 @pytest.mark.uml(*RELEVO, "lab", "drill", "--details", "--speed-up", "10", *FILES)
 def test_the_drill_passes(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
