@@ -61,6 +61,12 @@ class Service:
             received, source = self.listener.recvfrom(4000)
             if len(data) > 1500 and ip_address(self.real[0]).is_loopback:
                 self.listener.sendto(received, source)  # it fits the MTU of lo, so it is lost to path MTU discovery
+                # A busy kernel defers the ICMP error.
+                wait_until(
+                    lambda peer=source[0]: " mtu " in self.host.director.run("ip", "route", "get", peer),
+                    TIMEOUT_S,
+                    "the path MTU is known",
+                )
             self.listener.sendto(received, source)
             assert client.recv(4000) == data
         return source[0]
