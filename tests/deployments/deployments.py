@@ -1,4 +1,4 @@
-"""The sites. Except for the routers and HAProxy, each takes its configuration from the README, an example or a guide."""
+"""The sites. Except for the routers and HAProxy, each has the file of ``relevo init``, the README, an example or a guide."""
 
 from __future__ import annotations
 
@@ -8,15 +8,17 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from relevo.cli.setup.configuration_text import KEY_FILE, PASSWORD_FILE, configuration_text
+from relevo.cli.setup.parameters import LocalCheck, Parameters, Scheme
 from relevo.config.tools.generate_peer_config import generate_peer
 from tests.deployments.clients import PORTS_ON_NODES, Activity, Client, SessionKind
 from tests.deployments.machine import Machine
 from tests.deployments.options import add_docker_bridge, authenticated_sync
-from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, Smtp, Sql
+from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, RespAtVip, Smtp, Sql
 from tests.deployments.routers import add_router_pair
-from tests.deployments.servers import Container, Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
+from tests.deployments.servers import Container, Database, Haproxy, Knot, LocalRedis, MailServer, Nginx, Postgres, Redis
 from tests.deployments.site import DeploymentSite
 from tests.interop.databases.servers import PASSWORD, USER
 from tests.processes import write_script
@@ -43,6 +45,10 @@ def web_farm(site: DeploymentSite) -> None:
     text = documented("README.md", "virtual_server")
     site.add_balancer(text, front="192.0.2.1")
     site.add_balancer(generate_peer(text, "README.md").text, front="192.0.2.2")
+    add_direct_servers(site)
+
+
+def add_direct_servers(site: DeploymentSite) -> None:
     for number in (11, 12):
         machine = site.add_machine(f"web{number}", front=site.address(number))
         machine.configure(documented("docs/guides/getting-started.md", "arp_ignore"))
@@ -167,16 +173,71 @@ def redis(site: DeploymentSite) -> None:
 
 
 def haproxy_pair(site: DeploymentSite) -> None:
-    site.servers.append(Nginx(site.add_machine("web", front=site.address(11))))
     first = Path(__file__).with_name("haproxy_with_scripts.conf").read_text()
-    swapped = re.sub(r"(?<=192\.0\.2\.)[12]\b", lambda found: "2" if found[0] == "1" else "1", first)
-    second = swapped.replace("PROXY_1", "PROXY_2").replace("priority 150", "priority 100")
+    second = swap_nodes(first).replace("PROXY_1", "PROXY_2").replace("priority 150", "priority 100")
     for number, text in enumerate((first, second), 1):
-        node = site.add_balancer(text, front=site.address(number))
-        Haproxy(node, site.servers)
+        site.add_balancer(text, front=site.address(number))
     site.replace("/usr/local/bin/move-address", add_cloud_routing(site))
+    add_haproxy(site)
+
+
+def add_nodes_of_init(site: DeploymentSite, count: int, **parameters: Any) -> list[Machine]:
+    addresses = tuple(site.address(number) for number in range(1, count + 1))
+    text = configuration_text(Parameters(site.vip, 24, 51, addresses, **parameters)).replace(KEY_FILE, str(site.key))
+    # All nodes have the same host name here.
+    text = text.replace("global_defs {", "global_defs {\n    router_id ${_INSTANCE}")
+    return [site.add_balancer(text, front=address) for address in addresses]
+
+
+def add_haproxy(site: DeploymentSite) -> None:
+    site.servers.append(Nginx(site.add_machine("web", front=site.address(11))))
+    for node in site.nodes:
+        Haproxy(node.machine, site.servers)
     site.add_remote_clients("browsers", Http, 80)
     site.sessions = (BUSY, IDLE, DOWNLOAD)
+
+
+def init_with_service(site: DeploymentSite) -> None:
+    add_nodes_of_init(site, 3, check=LocalCheck(Scheme.HTTP, 80, "/health"))
+    add_haproxy(site)
+
+
+def init_with_role(site: DeploymentSite) -> None:
+    first, second = add_nodes_of_init(site, 2, check=LocalCheck(Scheme.REDIS, 6379, "", has_password=True), role="primary")
+    site.replace(PASSWORD_FILE, str(site.write_secret("password", PASSWORD)))
+    site.writer = LocalRedis(first)
+    site.servers = [site.writer, LocalRedis(second, site.writer)]
+    site.add_remote_clients("applications", RespAtVip, 6379)
+
+
+def init_with_servers(site: DeploymentSite) -> None:
+    servers, check = (site.address(11), site.address(12)), LocalCheck(Scheme.HTTP, 80, "/")
+    add_nodes_of_init(site, 2, check=check, servers=servers, server_port=80, has_sync_key=site.plane == "ebpf")
+    add_direct_servers(site)
+
+
+def cloud_pair(site: DeploymentSite) -> None:
+    """The provider is a script that validates its arguments. The network interface of a node has the name eni-NUMBER."""
+    first = documented("docs/guides/local-services.md", "address_provider").replace("eni-0123456789abcdef0", "eni-1")
+    for number, text in enumerate((first, swap_nodes(first).replace("eni-1", "eni-2")), 1):
+        site.add_balancer(text, front=site.address(number))
+    owner = site.directory / "owner"
+    owner.touch()
+    owner.chmod(0o666)
+    script = f"""
+        case "$*" in
+        "attach eu-west-1 eni-"[12]" {site.vip}") {add_cloud_routing(site)} 192.0.2.${{3#eni-}} && echo $3 >{owner} ;;
+        "check eu-west-1 eni-"[12]" "*) [ "$(cat {owner}) $4" = "$3 {site.vip}" ] ;;
+        *) exit 2 ;;
+        esac"""
+    site.replace("/usr/local/bin/aws-address", write_script(site.directory / "aws-address", script))
+    site.set("global_defs", "script_user", "nobody")
+    site.set("global_defs", "router_id", "${_INSTANCE}")
+    add_haproxy(site)
+
+
+def swap_nodes(text: str) -> str:
+    return re.sub(r"(?<=192\.0\.2\.)[12]\b", lambda found: "2" if found[0] == "1" else "1", text)
 
 
 def database_pair(site: DeploymentSite, kind: type[Database]) -> None:
@@ -254,7 +315,7 @@ class Deployment:
     """The options that the site always has."""
     is_full_only: bool = False
     is_generated: bool = True
-    """Whether the site gets generated options and outages. Otherwise only the scenarios with bystanders use it."""
+    """Whether the site gets generated options and outages. Otherwise only bystanders or mistakes use it."""
     linux: str = ""
     """The user-mode kernel that the site needs."""
     ports: tuple[str, ...] = ("80/tcp",)
@@ -330,5 +391,9 @@ DEPLOYMENTS: Final = {
         is_generated=False,
         has_direct_routing=True,
     ),
+    "init-service": Deployment(init_with_service, "192.0.2.80", ("nginx", "haproxy"), (), ("none",), is_generated=False),
+    "init-role": Deployment(init_with_role, "192.0.2.80", ("redis-server",), (), ("none",), is_generated=False),
+    "init-servers": Deployment(init_with_servers, "192.0.2.80", ("nginx",), (), ("ipvs", "ebpf"), is_generated=False),
+    "cloud": Deployment(cloud_pair, "192.0.2.80", ("nginx", "haproxy"), (), ("none",), is_generated=False),
     "routers": Deployment(router_pair, "192.0.2.80", ("nginx",), NODE_EVENTS, ("none",), is_generated=False, linux="recent"),
 }

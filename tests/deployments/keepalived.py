@@ -12,6 +12,8 @@ from tests.support.site import KEEPALIVED
 
 
 class KeepalivedNode(MachineNode):
+    is_relevo = False
+
     def start(self) -> None:
         self.program = KEEPALIVED
         super().start()

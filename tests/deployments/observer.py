@@ -146,6 +146,12 @@ class Observer:
         attempts = (f"{each.at:.1f} s {each.error or 'ok'}" for each in self._attempts_since(0.0)[-20:])
         return f"at {self.now:.1f} s, the last attempts are: {', '.join(attempts)}"
 
+    def next_attempts(self, duration_s: float) -> list[Attempt]:
+        """Wait for the results of the attempts that begin within this time."""
+        start = self.now
+        wait_until(lambda: self._known_until() >= start + duration_s, LIMIT_S, "the attempts have ended", interval_s=POLL_S)
+        return [attempt for attempt in self._attempts_since(start) if attempt.at < start + duration_s]
+
     def failed_share(self, start: float, end: float) -> float:
         attempts = [attempt for attempt in self._attempts_since(start) if attempt.at < end]
         return sum(not attempt.succeeded for attempt in attempts) / len(attempts)
@@ -176,17 +182,18 @@ class Observer:
                 self._threads.submit(self._complete_attempt, client, sock)
 
     def _complete_attempt(self, client: Client, sock: socket.socket) -> None:
-        error = ""
+        error = server = ""
         try:
             with sock:
                 connection = client.protocol(sock)
                 connection.quit()
-            if self._site.writer and connection.server != self._site.writer.address:
-                error = f"the outdated primary {connection.server} accepted a write"
+            server = connection.server
+            if self._site.writer and server != self._site.writer.address:
+                error = f"the outdated primary {server} accepted a write"
         except Exception as exception:
             error = repr(exception)[:120]
         with self._lock:
-            self._attempts.append(Attempt(self._pending.pop(sock), client.name, not error, error))
+            self._attempts.append(Attempt(self._pending.pop(sock), client.name, not error, error, server))
 
     # -- established connections ---------------------------------------------------------------------------------------
 

@@ -169,5 +169,13 @@ class Resp(Connection):
         return reply
 
 
+class RespAtVip(Resp):
+    """A server that has the VIP itself reports that as its address, so ``LocalRedis`` also announces the node's."""
+
+    def _log_in(self) -> None:
+        super()._log_in()
+        self.server = self._run("CONFIG GET replica-announce-ip").split()[-1]
+
+
 class RequestRejected(Exception):
     """The server has responded with an error, and the connection remains open."""

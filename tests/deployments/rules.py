@@ -83,6 +83,7 @@ class Attempt(NamedTuple):
     client: str
     succeeded: bool
     error: str = ""
+    server: str = ""
 
 
 class SessionResult(NamedTuple):

@@ -18,12 +18,15 @@ from tests.deployments import events, faults, outages, pools, repairs, switchove
 from tests.deployments.bystanders import BYSTANDERS
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.keepalived import KeepalivedNode
+from tests.deployments.mistakes.judge import SharingNode, Trial, try_mistakes
 from tests.deployments.observer import Observer
 from tests.deployments.options import OPTIONS, PORT_REUSE_S
 from tests.deployments.rules import Violation
 from tests.deployments.scenario import Scenario
 from tests.deployments.site import DeploymentSite, MachineNode
 from tests.interop.firewalls import programs
+from tests.releases.builds import built_release, program_of
+from tests.support.daemon import RELEVO
 from tests.support.kernel import (
     CONTAINED,
     LIMIT_S,
@@ -44,6 +47,7 @@ class Report(msgspec.Struct):
     violations: list[Violation] = []
     timeline: list[str] = []
     losses: list[repairs.Loss] = []
+    trials: list[Trial] = []
     logs: dict[str, str] = {}
     error: str = ""
     """Why the scenario could not be completed."""
@@ -52,7 +56,12 @@ class Report(msgspec.Struct):
         return "\n".join((*self.timeline, *map(str, self.violations), self.error))
 
 
+MISTAKES_LIMIT_S = 3600
+
+
 def run(scenario: Scenario) -> Report:
+    if scenario.release:
+        built_release(scenario.release)
     with tempfile.NamedTemporaryFile(prefix="relevo-deployment-") as file:
         Path(file.name).write_bytes(msgspec.json.encode(_firewall_rules(scenario)))  # the report replaces them
         command = [sys.executable, "-m", "tests.deployments.runner", msgspec.json.encode(scenario).decode(), file.name]
@@ -60,7 +69,8 @@ def run(scenario: Scenario) -> Report:
             result = run_with_ipvs(command, KERNELS[scenario.user_mode_kernel])
             assert result.status == 0, result.output
         else:
-            subprocess.run([*CONTAINED, "--net", *command], cwd=ROOT, timeout=LIMIT_S, check=True)
+            limit_s = MISTAKES_LIMIT_S if scenario.mistakes else LIMIT_S
+            subprocess.run([*CONTAINED, "--net", *command], cwd=ROOT, timeout=limit_s, check=True)
         return msgspec.json.decode(file.read(), type=Report)
 
 
@@ -91,6 +101,9 @@ def _play(scenario: Scenario, site: DeploymentSite, report: Report) -> None:
         site.has_repairs = False
         for node in site.nodes:
             node.program = (sys.executable, "-m", "tests.deployments.without_repairs")
+    if scenario.release:
+        for node in site.nodes:
+            node.program = (*node.program[: -len(RELEVO)], *program_of(built_release(scenario.release)))
     if scenario.keepalived:
         site.sessions = ()  # only Relevo promises to keep them
     site.start()
@@ -114,6 +127,14 @@ def _play(scenario: Scenario, site: DeploymentSite, report: Report) -> None:
             )
             if (loss := event(site, observer)) is not None:
                 report.losses.append(loss)
+        if scenario.mistakes:
+            report.trials += try_mistakes(site, observer, scenario.mistakes)
+
+
+def _node_type(scenario: Scenario) -> type[MachineNode]:
+    if scenario.keepalived:
+        return KeepalivedNode
+    return SharingNode if scenario.mistakes else MachineNode
 
 
 def _main(encoded: str, result_file: str) -> None:
@@ -130,9 +151,8 @@ def _main(encoded: str, result_file: str) -> None:
         os.chmod("/run", 0o755)  # script security rejects a directory that everyone can write
         SITE_DIRECTORY.mkdir(0o755)
         tempfile.tempdir = str(SITE_DIRECTORY)
-        node_type = KeepalivedNode if scenario.keepalived else MachineNode
         try:
-            site = DeploymentSite(SITE_DIRECTORY, scenario.plane, DEPLOYMENTS[scenario.deployment].vip, node_type)
+            site = DeploymentSite(SITE_DIRECTORY, scenario.plane, DEPLOYMENTS[scenario.deployment].vip, _node_type(scenario))
             site.firewall_rules = firewall_rules
             _play(scenario, site, report)
         except Exception:

@@ -7,6 +7,7 @@ from random import Random
 from typing import Final
 
 from tests.deployments.deployments import DEPLOYMENTS, NODE_EVENTS, POOL_EVENTS
+from tests.deployments.mistakes.judge import Selection
 from tests.deployments.options import OPTIONS
 from tests.deployments.outages import visible_outages
 
@@ -36,6 +37,10 @@ class Scenario:
     """Whether the nodes run keepalived, as a reference."""
     firewall: str = "firewalld"
     """The program that generates the rules of the option ``firewall``."""
+    mistakes: Selection | None = None
+    """The generated mistakes to apply after the events."""
+    release: str = ""
+    """The commit that the nodes run instead of the working tree."""
 
     @property
     def user_mode_kernel(self) -> str:

@@ -266,3 +266,11 @@ class Redis(Database):
         self._console.sendall(f"{command}\r\n".encode())
         reply = self._console.recv(1000)
         assert reply.startswith((b"+", b":")), reply
+
+
+class LocalRedis(Redis):
+    """Runs on a node, and listens on all of its addresses."""
+
+    def start(self) -> None:
+        super().start()
+        self._run(f"CONFIG SET bind 0.0.0.0 replica-announce-ip {self.address}")

@@ -42,6 +42,8 @@ class Bystander(Protocol):
 class MachineNode(Node):
     """Relevo on a machine, which has a new network namespace after each boot. Each start writes ``text`` to the file."""
 
+    is_relevo = True
+
     def __init__(self, machine: Machine, directory: Path, vip: str, text: str) -> None:
         super().__init__(machine.host, directory, machine.address, vip)
         self.name = machine.name
@@ -51,8 +53,11 @@ class MachineNode(Node):
     def start(self) -> None:
         self.host = self.machine.host
         self.run_dir = self.directory / f"run-{self.machine.boots}"  # it also identifies the eBPF pins
-        self.file.write_text(self.text)
+        self.write(self.text)
         super().start()
+
+    def write(self, text: str) -> None:
+        self.file.write_text(text)
 
 
 class DeploymentSite(Site):
@@ -162,7 +167,7 @@ class DeploymentSite(Site):
 
     def start(self) -> None:
         self.unset("advert_int")
-        has_plane = self.has("virtual_server") and self.node_type is MachineNode
+        has_plane = self.has("virtual_server") and self.node_type.is_relevo
         if has_plane:
             self.set("global_defs", "data_plane", self.plane)
         self.set("virtual_server", "delay_loop", self.delay_loop_s)
@@ -170,12 +175,16 @@ class DeploymentSite(Site):
             self.set("virtual_server", keyword, value)
         for node in self.nodes:
             node.machine.programs.append(node)
+        self.start_nodes()
+        if has_plane:
+            assert {node.snapshot().balancer.plane for node in self.nodes} == {self.plane}
+
+    def start_nodes(self) -> None:
+        for node in self.nodes:
             node.start()
             if self.has("nopreempt"):  # the order of the starts decides the election
                 self.nodes[0].wait_for_state("MASTER")
         self.wait_for_election()
-        if has_plane:
-            assert {node.snapshot().balancer.plane for node in self.nodes} == {self.plane}
 
     def master(self) -> Node:
         (master,) = (node for node in self.nodes if node.state() == "MASTER")
@@ -189,7 +198,7 @@ class DeploymentSite(Site):
             states = [node.state() for node in self.nodes]
             if self.has("nopreempt"):
                 states.sort(reverse=True)
-            return states[0] == "MASTER" and set(states[1:]) == {"BACKUP"}
+            return states[0] == "MASTER" and set(states[1:]) == {"FAULT" if self.follows_writer else "BACKUP"}
 
         wait_until(is_decided, LIMIT_S, "the nodes have elected a master", interval_s=0.5)
 
@@ -199,13 +208,18 @@ class DeploymentSite(Site):
 
     def reload(self) -> None:
         for node in self.nodes:
-            node.file.write_text(node.text)
+            node.write(node.text)
         self.on_all_nodes("reload")
 
     @property
     def serving(self) -> Sequence[Server]:
         """The servers that receive clients when nothing has failed."""
         return [self.writer] if self.writer else self.servers
+
+    @property
+    def follows_writer(self) -> bool:
+        """Whether the VIP is on the node whose own database is the primary."""
+        return self.writer is not None and not self.has("virtual_server")
 
     @property
     def all_servers(self) -> Collection[str]:
@@ -221,7 +235,7 @@ class DeploymentSite(Site):
         """The servers whose connections end with a change of the master, according to the guide "Connection sync"."""
         if self.only_routes:
             return ()
-        if self.node_type is not MachineNode:  # keepalived loses the newest connections even with sync
+        if not self.node_type.is_relevo:  # keepalived loses the newest connections even with sync
             return self.all_servers
         if self.has_source_nat or not self.has("lvs_sync_daemon"):
             return self.all_servers

@@ -6,21 +6,17 @@ Every program of a node sees that node's own directory at ``ChangeSite.etc``, so
 from __future__ import annotations
 
 import contextlib
-import os
-import shutil
 import socket
-import subprocess
 from collections import Counter
 from pathlib import Path
-from typing import Any
 
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.observe.health import health_of
 from tests.support.clients import counting_results
-from tests.support.daemon import LIMIT_S, RELEVO
-from tests.support.network import PATH, Host
-from tests.support.site import Node, Site
+from tests.support.daemon import LIMIT_S
+from tests.support.shared_files import SharedFileNode
+from tests.support.site import Site
 from tests.support.waiting import wait_until
 
 VIP = "10.74.0.9"
@@ -80,34 +76,7 @@ def server_block(address: str) -> str:
     return SERVER.replace("ADDRESS", address)
 
 
-class ChangeNode(Node):
-    """``file`` is the path at which the daemon sees its configuration. The test uses ``own_file``."""
-
-    def __init__(self, host: Host, directory: Path, *arguments: Any) -> None:
-        super().__init__(host, directory, *arguments)
-        self.file = directory.parent / "etc" / "keepalived.conf"
-        self.own_file("conf.d").mkdir(parents=True)
-        script = 'mount --bind "$0" "$1" && shift && exec "$@"'
-        self.with_own_files = ("unshare", "--mount", "sh", "-c", script, str(self.own_file("")), str(self.file.parent))
-        self.program = (*self.with_own_files, *RELEVO)
-
-    def own_file(self, name: str = "keepalived.conf") -> Path:
-        return self.directory / "etc" / name
-
-    def start(self) -> None:
-        super().start("-i", self.name)
-
-    def begin_reload(self, *options: str) -> subprocess.Popen[str]:
-        """The command finds the ``ssh`` of ``start_sshd`` in the directory of the site."""
-        return self.begin_command("reload", *options, env=os.environ | {"PATH": f"{self.directory.parent}:{PATH}"})
-
-    def reload(self, *options: str, status: int | None = 0) -> str:
-        """Return both output streams. With ``status=None``, the command may exit with any status."""
-        command = self.begin_reload(*options)
-        output, _ = command.communicate(timeout=2 * LIMIT_S)
-        assert status in (None, command.returncode), output
-        return output
-
+class ChangeNode(SharedFileNode):
     def can_begin_change(self) -> bool:
         with contextlib.suppress(ControlError):
             return bool(self.request(schema.PrepareCopy()))
@@ -122,7 +91,6 @@ class ChangeSite(Site):
     def __init__(self, directory: Path, plane: str, count: int) -> None:
         super().__init__(directory, count, subnet="10.74.0.0/24", vip=VIP, forwarding=True)
         self.etc = directory / "etc"
-        self.etc.mkdir()
         text = CONFIGURATION.replace("PLANE", plane).replace("DIRECTORS", " ".join(node.address for node in self.nodes))
         if plane != "ebpf":
             text = text.replace("deny_file", "# deny_file")
@@ -160,20 +128,6 @@ class ChangeSite(Site):
                     return False
             return self.request() is None
         return False
-
-    def start_sshd(self) -> None:
-        """Start an SSH server on each node. The ``ssh`` of ``reload`` uses only the keys of this test."""
-        key, wrapper = self.directory / "ssh-key", self.directory / "ssh"
-        self.client.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(key))
-        (known := self.directory / "known-hosts").write_text(f"10.74.0.* {Path(f'{key}.pub').read_text()}")
-        options = f"-F none -i {key} -o UserKnownHostsFile={known} -o BatchMode=yes -o IdentityAgent=none"
-        wrapper.write_text(f'#!/bin/sh\nexec {shutil.which("ssh", path=PATH)} {options} "$@"\n')
-        wrapper.chmod(0o755)
-        Path("/run/sshd").mkdir(exist_ok=True)
-        settings = f"-D -e -f /dev/null -h {key} -o AuthorizedKeysFile={key}.pub -o StrictModes=no -o PidFile=none".split()
-        for node in self.nodes:
-            node.host.start([*node.with_own_files, str(shutil.which("sshd", path=PATH)), *settings])
-            wait_until(lambda host=node.host: ":22 " in host.run("ss", "-ltn"), LIMIT_S, "sshd listens")
 
     def weights(self) -> list[int]:
         """Return the configured weight of the first server on each running node."""

@@ -13,6 +13,7 @@ from tests.netns.change_cluster import SERVERS, VIP, ChangeSite
 from tests.scale import seeds
 from tests.support.daemon import LIMIT_S
 from tests.support.network import kill_group
+from tests.support.shared_files import start_sshd
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
@@ -89,7 +90,7 @@ def test_one_command_makes_the_nodes_equal_or_names_the_edit(part, tmp_path):
     program("sshd")
     numbers = itertools.count(10000)
     with ChangeSite(tmp_path, "ebpf", 3) as cluster:
-        cluster.start_sshd()
+        start_sshd(cluster)
         cluster.start()
         cluster.nodes[0].reload(*COPY)
         for seed in seeds(0, HISTORIES)[part::PARTS]:

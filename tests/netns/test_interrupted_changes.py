@@ -16,6 +16,7 @@ from tests.conftest import program
 from tests.netns.change_cluster import ChangeSite
 from tests.support.daemon import LIMIT_S, write_key
 from tests.support.network import kill_group
+from tests.support.shared_files import start_sshd
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
@@ -29,7 +30,7 @@ STEPS = ("lb2: write", "lb2: planning", "lb2: applying", "lb3: applying", "lb1: 
 def cluster(tmp_path: Path) -> Iterator[ChangeSite]:
     program("sshd")
     with ChangeSite(tmp_path, "ebpf", 3) as built:
-        built.start_sshd()
+        start_sshd(built)
         built.start()
         yield built
 

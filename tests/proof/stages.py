@@ -54,6 +54,7 @@ GROUPS: Final = (
     Group("recommended", ("tests/interop/test_recommended_vs_keepalived.py",), reads=("docs/guides",)),
     # Its two comparisons take 18 and 12 minutes, and together they need about one CPU.
     Group("outages", ("tests/deployments/node_faults",), beside="test_blame"),
+    Group("mistakes", ("tests/deployments/mistakes",), reads=("README.md", "docs/guides")),
     # Two user-mode kernels on one CPU delay each other's daemons for seconds. The sites on the host's kernel mostly wait.
     Group(
         "deployments",
