@@ -6,6 +6,7 @@ clients' packets away from the node are missing, because the node cannot disting
 
 from __future__ import annotations
 
+import sys
 from typing import Final, NamedTuple
 
 NODE, SERVERS, RETURN_PATH = "this node", "the servers or the path to them", "the path from this node to the clients"
@@ -91,6 +92,15 @@ FAULTS: Final = (
     # Only TCP: without the VIP's neighbour advertisements, the router would send no packet to the node.
     firewall("router drops the replies", "router", "input", "{ip} saddr {vip} meta l4proto tcp drop", CLIENT_ROUTE, "NAT proxy"),
 )  # fmt: skip
+
+STRAY_TRAFFIC: Final = f"{sys.executable} -m tests.deployments.node_faults.stray_traffic"
+NO_FAULTS: Final = (
+    Fault("nothing", "node", "true", "true"),
+    Fault("forged SYNs", "router", f"{STRAY_TRAFFIC} forged {{forged}} {{vip}}", "true", needs_daemon=True),
+    Fault("port scan", "router", f"{STRAY_TRAFFIC} scan {{scanner}} {{vip}}", "true", needs_daemon=True),
+    on_daemon("reload", "kill -HUP {daemon}"),
+)
+"""The events of a healthy site, after which it must have no problem at all."""
 
 PARTIES: Final = {
     "no route to the clients": {NODE, RETURN_PATH},

@@ -7,11 +7,12 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
-from tests.deployments.node_faults.faults import NODE, PARTIES, RETURN_PATH, SERVERS
+from tests.deployments.node_faults.faults import NO_FAULTS, NODE, PARTIES, RETURN_PATH, SERVERS
 from tests.deployments.node_faults.scenario import INSIDE, Scenario
 from tests.deployments.rules import STATUS_LIMIT_S, Attempt, is_false_alarm, total_outages, unreported_outages
 
 SETTLE_S: Final = 3.0
+SLOW_LIMIT_S: Final = 20.0
 BLAME: Final = {
     NODE: "this node has no|on this node|firewall of this node|rp_filter|VIP is not assigned|^firewall_conflict|^plane_",
     SERVERS: "servers? (responds?|refuses|does not respond|down)|^handshakes_failing",
@@ -101,6 +102,10 @@ class Judgement:
 
 
 def judge(scenario: Scenario, record: Record) -> Judgement:
+    if scenario.fault in NO_FAULTS:
+        return Judgement(sorted({str(each) for verdict in record.verdicts if verdict.has_started for each in verdict.problems}))
+    if scenario.is_slow:
+        return _judge_slow_outage(scenario, record)
     judgement = Judgement()
     addresses = {vip: [vip, *(scenario.address(INSIDE, number) for number in pool)] for vip, pool in scenario.services.items()}
     for vip, own in addresses.items():
@@ -131,6 +136,16 @@ def judge(scenario: Scenario, record: Record) -> Judgement:
             if problem.mentions(own) and is_observed and is_false_alarm(at, attempts):
                 judgement.errors.append(f"{vip} serves all clients at {at:.1f} s, but has the critical problem {problem.kind}")
                 break
+    return judgement
+
+
+def _judge_slow_outage(scenario: Scenario, record: Record) -> Judgement:
+    """A slow client has at most one result during the fault, so the time counts from the fault."""
+    judgement = Judgement()
+    during = [verdict for verdict in record.verdicts if record.fault_at <= verdict.at <= record.reverted_at]
+    if silent := [verdict.at for verdict in during if not verdict.problems and verdict.at > record.fault_at + SLOW_LIMIT_S]:
+        judgement.errors.append(f"all is well at {silent[0]:.1f} s")
+    _judge_blame(judgement, PARTIES[scenario.fault.name], {problem for verdict in during for problem in verdict.problems})
     return judgement
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
-from tests.deployments.node_faults.faults import FAULTS, HARMLESS, PARTIES, Fault
+from tests.deployments.node_faults.faults import FAULTS, HARMLESS, NO_FAULTS, PARTIES, Fault
 
 Combination = tuple[str, str, Fault]
 """A data plane, a forwarding method and a fault."""
@@ -18,6 +18,8 @@ COMBINATIONS: Final = [("proxy" if method == "proxy" else "ebpf", method, fault)
 IPVS_COMBINATIONS: Final = [("ipvs", method, fault) for plane, method, fault in COMBINATIONS if plane == "ebpf"]
 OUTSIDE, INSIDE, CLIENTS, BANNED = 1, 2, 7, 8
 """The numbers of the networks. The clients in ``BANNED`` also connect, but their results do not count."""
+UNROUTED: Final = 9
+"""A network that the router does not have, so that no reset answers a reply to it."""
 NODE, ROUTER, UNUSED = 1, 2, 77
 """The host numbers in the networks."""
 WEB_PORT: Final = 9165
@@ -37,13 +39,15 @@ class Scenario:
     affected: tuple[int, ...]
     from_start: bool
     client_addresses: int = 50
+    is_slow: bool = False
+    """Whether each service has only one client, which makes one attempt at a time and waits 30 s for it."""
 
     def __str__(self) -> str:
         where = f" on {len(self.affected)} of {len(self.pool)} servers" * self.is_per_server
         return (
             f"seed {self.seed}: {self.plane} {self.method}, IPv{self.version}, {'with' if self.has_checks else 'no'} checks, "
             f"responses of {self.response_bytes} bytes; {self.fault.name}{where}{' from the start' * self.from_start}; "
-            f"client addresses: {self.client_addresses}"
+            f"client addresses: {self.client_addresses}{', slow' * self.is_slow}"
         )
 
     @property
@@ -69,6 +73,8 @@ class Scenario:
             "host_length": host_length,
             "clients": f"{self.address(CLIENTS, 0)}/{length}",
             "banned": f"{self.address(BANNED, 0)}/{length}",
+            "scanner": self.address(BANNED, 1),
+            "forged": self.address(UNROUTED, 1),
             "pool": "10.2.0.8/29" if self.version == 4 else "fd00:2::10/124",
             "vip": next(iter(self.services)),
             "inside": self.address(INSIDE, NODE),
@@ -125,3 +131,15 @@ def generate_outage(seed: int, combinations: Sequence[Combination] = COMBINATION
     # Only IPv4 has rp_filter.
     version = 4 if "rp_filter" in scenario.fault.name else scenario.version
     return replace(scenario, version=version, affected=scenario.pool, client_addresses=1 if seed % 2 else 50)
+
+
+def generate_slow_outage(seed: int, combinations: Sequence[Combination] = COMBINATIONS) -> Scenario:
+    return replace(generate_outage(2 * seed + 1, combinations), is_slow=True)
+
+
+def generate_healthy(seed: int, combinations: Sequence[Combination] = COMBINATIONS) -> Scenario:
+    """Return a site without a fault. It has many clients, a slow one, or none."""
+    planes = sorted({(plane, method) for plane, method, _ in combinations})
+    scenario = generate(seed, [(plane, method, event) for plane, method in planes for event in NO_FAULTS])
+    addresses = Random(f"healthy {seed}").choice((0, 1, 50))
+    return replace(scenario, client_addresses=addresses, is_slow=addresses == 1)

@@ -27,6 +27,7 @@ from tests.support.waiting import async_wait_until
 CLIENT_INTERVAL_S, HEALTH_INTERVAL_S = 0.25, 0.5
 CLIENT_TIMEOUT_S: Final = 4.0
 """Long enough for two retransmissions of a SYN."""
+SLOW_CLIENT_TIMEOUT_S: Final = 30.0
 SERVING_S: Final = (5.0, 10.0)
 """The time for which the services work after ``judge.SETTLE_S``, before a later fault. The range covers every phase of the node's
 periodic readings. The sum gives a service steady successes; without those, the manual promises only a warning.
@@ -69,17 +70,19 @@ class _FaultSite(Site):
         self._in_background(self._poll_health())
         await self._wait_until(lambda: any(verdict.has_started for verdict in record.verdicts), "the daemon has started")
         self._in_background(self._run_clients())
-        if not scenario.from_start:
+        if not scenario.from_start and scenario.client_addresses:
             await self._wait_until(lambda: record.is_healthy(self.now), "clients are served and the node is healthy")
+        if not scenario.from_start:
             await asyncio.sleep(Random(scenario.seed).uniform(*SERVING_S))
             await self._run_fault(scenario.fault.apply)
         record.fault_at = self.now
         await asyncio.sleep(STATUS_LIMIT_S + CLIENT_TIMEOUT_S + 2)
-        if not record.is_healthy(self.now):
+        if scenario.client_addresses and not record.is_healthy(self.now):
             await asyncio.sleep(PARTIAL_LIMIT_S - STATUS_LIMIT_S)
         await self._run_fault(scenario.fault.revert)
         record.reverted_at = self.now
-        while not record.is_healthy(self.now) and self.now < record.reverted_at + STATUS_LIMIT_S + CLIENT_TIMEOUT_S + 2:
+        recovery_s = 0.0 if scenario.is_slow or not scenario.client_addresses else STATUS_LIMIT_S + CLIENT_TIMEOUT_S + 2
+        while not record.is_healthy(self.now) and self.now < record.reverted_at + recovery_s:
             await asyncio.sleep(HEALTH_INTERVAL_S)
         record.attempts = [attempt for attempt in record.attempts if attempt.at < self.now - CLIENT_TIMEOUT_S]
         record.log = self._daemon.log()
@@ -119,6 +122,8 @@ class _FaultSite(Site):
         scenario, host = self._scenario, self._scenario.fault.host
         for number in scenario.affected if scenario.is_per_server else (0,):
             values = scenario.addresses(host, number) | ({"worker": self._choose_worker()} if "{worker}" in command else {})
+            if "{daemon}" in command:
+                values["daemon"] = self._daemon.process.pid
             if host == "switch":
                 values["port"] = self.port_of(self.hosts[f"server{number}"], "inside")
             await self._shell(f"server{number}" if host == "server" else host, command.format_map(values))
@@ -148,12 +153,19 @@ class _FaultSite(Site):
                 writer.write(bytes(self._scenario.response_bytes))
 
     async def _run_clients(self) -> None:
-        for number in itertools.count():
+        if self._scenario.is_slow:
+            await asyncio.gather(*map(self._run_slow_client, self._scenario.services))
+        for number in itertools.count() if self._scenario.client_addresses else ():
             for vip in self._scenario.services:
                 self._in_background(self._run_client(CLIENTS, 1 + number % self._scenario.client_addresses, vip))
                 if "{banned}" in self._scenario.fault.apply:
                     self._in_background(self._run_client(BANNED, 1 + number % 50, vip))
             await asyncio.sleep(CLIENT_INTERVAL_S)
+
+    async def _run_slow_client(self, vip: str) -> None:
+        while True:
+            await self._run_client(CLIENTS, 1, vip)
+            await asyncio.sleep(2 * CLIENT_INTERVAL_S)
 
     async def _run_client(self, network: int, number: int, vip: str) -> None:
         started_at, response = self.now, b""
@@ -166,7 +178,7 @@ class _FaultSite(Site):
         with self.hosts[host].socket(family) as connection:
             connection.setblocking(False)
             connection.bind((source, 0))
-            async with asyncio.timeout(CLIENT_TIMEOUT_S):
+            async with asyncio.timeout(SLOW_CLIENT_TIMEOUT_S if self._scenario.is_slow else CLIENT_TIMEOUT_S):
                 await self._loop.sock_connect(connection, destination)
                 await self._loop.sock_sendall(connection, request)
                 response = b""

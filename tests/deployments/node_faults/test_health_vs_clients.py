@@ -9,7 +9,7 @@ import pytest
 from tests.conftest import program
 from tests.deployments.node_faults.judge import Problem, Record, Verdict, judge
 from tests.deployments.node_faults.run_seeds import Trial, run_trials, summary
-from tests.deployments.node_faults.scenario import COMBINATIONS, generate
+from tests.deployments.node_faults.scenario import COMBINATIONS, generate, generate_healthy
 from tests.deployments.rules import Attempt
 from tests.scale import FRESH
 
@@ -40,6 +40,14 @@ def test_health_agrees_with_the_clients_for_every_fault_and_data_plane() -> None
     outages = [trial.judgement.names_cause for trial in trials if trial.judgement.delay_s is not None]
     assert len(outages) > len(trials) / 4, summary(trials)
     assert sum(outages) >= 0.9 * len(outages), summary(trials)
+
+
+@pytest.mark.full
+@pytest.mark.slow
+@pytest.mark.usefixtures("ebpf")
+def test_50_healthy_sites_have_no_problem() -> None:
+    trials = run_trials(map(generate_healthy, range(FRESH, FRESH + 50)), parallel=10)
+    assert [str(trial) for trial in trials if trial.judgement.errors] == []
 
 
 @pytest.mark.parametrize(
