@@ -13,7 +13,7 @@ ENDPOINT = f"http://{API[0]}:{API[1]}"
 
 
 class Hetzner(ThreadingHTTPServer):
-    """The Floating IP 7. ``server`` has it; the servers in ``rejected`` cannot get it."""
+    """The Floating IP 7. ``server`` has it; the servers in ``rejected`` cannot get it. The token "read" is read-only."""
 
     def __init__(self):
         super().__init__(API, HetznerRequest)
@@ -33,7 +33,13 @@ class HetznerRequest(BaseHTTPRequestHandler):
 
     def do_POST(self):
         assert self.path == "/floating_ips/7/actions/assign"
-        server = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["server"]
+        server = json.loads(self.rfile.read(int(self.headers["Content-Length"]))).get("server")
+        if self.headers["Authorization"] == "Bearer read":
+            self._respond(403, {"error": {"code": "token_readonly"}})
+            return
+        if server is None:
+            self._respond(422, {"error": {"code": "invalid_input"}})
+            return
         if server in self.server.rejected:
             self._respond(403, {})
             return
@@ -42,7 +48,7 @@ class HetznerRequest(BaseHTTPRequestHandler):
         self._respond(201, {"action": {"id": 1, "status": "running"}})
 
     def _respond(self, status, body):
-        assert self.headers["Authorization"] == "Bearer secret"
+        assert self.headers["Authorization"] in ("Bearer secret", "Bearer read")
         self.send_response(429 if self.server.is_limited else status)
         self.end_headers()
         self.wfile.write(json.dumps(body).encode())

@@ -62,7 +62,7 @@ def test_planned_failover_succeeds_only_if_the_provider_moves_the_address(hetzne
     assert (failed.returncode, "still attached here; this node is master again" in failed.stderr) == (1, True), failed
     site.wait_for_holder(master)
     backup.wait_for_problems()
-    assert "HTTP Error 403" in backup.log()
+    assert "HTTP 403" in backup.log()
     assert "192.0.2.80" not in removed.read_text()  # the provider has sent the clients to the master all the time
 
     api.rejected.clear()
@@ -70,6 +70,14 @@ def test_planned_failover_succeeds_only_if_the_provider_moves_the_address(hetzne
     assert api.server == number_of(backup)
     site.wait_for_holder(backup)
     wait_until(lambda: "192.0.2.80" in removed.read_text(), LIMIT_S, "the monitor shows the removal")
+
+
+def test_token_that_could_not_attach_the_address_is_reported_before_a_takeover(hetzner, tmp_path):
+    api, _, master, backup = hetzner
+    (tmp_path / "token").write_text("read\n")
+    backup.wait_for_problems(attachment_unknown="warning")
+    master.wait_for_problems(peer_cannot_serve="warning")
+    assert (api.server, "token_readonly" in backup.log()) == (number_of(master), True)
 
 
 def test_mismatch_is_corrected_and_an_unreachable_provider_moves_nothing(hetzner):
@@ -80,6 +88,7 @@ def test_mismatch_is_corrected_and_an_unreachable_provider_moves_nothing(hetzner
     api.rejected.clear()
     master.wait_for_problems()
     assert api.server == number_of(master)
+    site.wait_for_holder(master)  # the backup may have served the VIP meanwhile
 
     api.is_limited = True
     master.wait_for_problems(attachment_unknown="warning", peer_cannot_serve="warning")
