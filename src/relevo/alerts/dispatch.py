@@ -242,7 +242,7 @@ class Dispatcher:
         subject = str(Subject(SubjectKind.INSTANCE if kind == INSTANCE else SubjectKind.GROUP, name))
         self._notifier.begin_state(subject)
         self._notifier.run(subject, notify.deleted if state == EventState.DELETED else scripts[state], urgent=True)
-        self._notifier.run(subject, notify.any, kind, name, state, str(priority), urgent=True)
+        self._notifier.run(subject, notify.any, kind, name, state, str(priority), urgent=True, is_general=True)
 
     # -- real and virtual servers ------------------------------------------------------------------------------
 
@@ -367,7 +367,7 @@ class Dispatcher:
         declared = self._configuration.bgp
         self._notifier.begin_state(prefix)
         script = declared.notify if declared is not None else None
-        self._notifier.run(prefix, script, "ROUTE", prefix, state, reason, urgent=True)
+        self._notifier.run(prefix, script, "ROUTE", prefix, state, reason, urgent=True, is_general=True)
         self._outbox.send(route_alert(prefix, announced, reason))
 
 

@@ -7,7 +7,7 @@ A script waits for the previous one only briefly, because it may have to stop a 
 scripts therefore run concurrently, as in keepalived.
 
 A failed script is reported as a problem until its subject changes state again, because the script may have been needed to bring
-clients to this node.
+clients to this node. The exit status of a general script is only an incident: many exit with 1 for the states that they ignore.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reporter
-from relevo.host.processes.run_command import not_started, run_for_error
+from relevo.host.processes.run_command import Outcome, not_started, run_and_log_error
 from relevo.host.processes.script_security import prepare
 from relevo.model import GlobalDefs, Script
 from relevo.model.configuration import TimeoutAction
@@ -51,6 +51,7 @@ class _Job:
     script: Script
     arguments: tuple[str, ...]
     urgent: bool
+    is_general: bool
     queued_at: float = field(default_factory=time.monotonic)
     started_at: float = math.inf
     outdated: bool = False  # the subject has entered another state
@@ -119,15 +120,15 @@ class Notifier:
             job.outdated = True
         self._clear_failure(subject)
 
-    def run(self, subject: str, script: Script | None, *arguments: str, urgent: bool = False) -> None:
+    def run(self, subject: str, script: Script | None, *arguments: str, urgent: bool = False, is_general: bool = False) -> None:
         """Queue a script, if there is one. ``arguments`` are appended to its command line.
 
         An ``urgent`` script is part of a failover. ``MAX_QUEUED``, ``MAX_STARTING`` and ``MAX_RUNNING`` do not apply to it, so
-        the scripts of real servers cannot delay it.
+        the scripts of real servers cannot delay it. A script that ``is_general`` runs for every state.
         """
         if script is None:
             return
-        job = _Job(subject, script, arguments, urgent)
+        job = _Job(subject, script, arguments, urgent, is_general)
         if self._waiting >= MAX_QUEUED and not urgent:
             self._fail(job, f"not run: the queue is full ({MAX_QUEUED} scripts)")
             return
@@ -248,13 +249,18 @@ class Notifier:
         else:
             timer, timeout_s = asyncio.get_running_loop().call_later(timeout_s, self._report_timeout, job, timeout_s), math.inf
         try:
-            failure = await run_for_error(command, timeout_s, self._report, lambda: self._is_stopping and timeout_s == math.inf)
+            result = await run_and_log_error(
+                command, timeout_s, self._report, lambda: self._is_stopping and timeout_s == math.inf
+            )
         finally:
             if timer is not None:
                 timer.cancel()
         self._retract_failure(job)
-        if failure:
-            self._fail(job, failure)
+        if job.is_general and result.outcome is Outcome.EXITED and not result.succeeded:
+            self.failed += 1
+            self._report(Incident(f"script {job.script.argv[0]}: {result.reason}", kind=IncidentKind.CONTINUED))
+        elif not result.succeeded:
+            self._fail(job, result.reason)
 
     def _report_timeout(self, job: _Job, timeout_s: float) -> None:
         if self._globals.script_timeout_action is not TimeoutAction.NONE:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from relevo.daemon.component import Component
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
-from relevo.host.processes.run_command import run_for_error
+from relevo.host.processes.run_command import run_and_log_error
 from relevo.host.processes.script_security import prepare
 from relevo.model import Configuration, Script
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -36,5 +36,5 @@ class StartupScripts(Component):
             command = prepare(script, self.daemon.configuration.global_defs)
         except HostError as error:
             return f"script {script.argv[0]}: not run: {error}"
-        failure = await run_for_error(command, limit_s, self.report)
+        failure = (await run_and_log_error(command, limit_s, self.report)).reason
         return failure and f"script {script.argv[0]}: {failure}"

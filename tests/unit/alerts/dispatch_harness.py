@@ -49,7 +49,7 @@ class FakeNotifier:
     def begin_state(self, subject: str) -> None:
         assert subject
 
-    def run(self, subject: str, script: Script | None, *arguments: str, urgent: bool = False) -> None:
+    def run(self, subject: str, script: Script | None, *arguments: str, urgent: bool = False, is_general: bool = False) -> None:
         assert subject
         if script is not None:
             self.ran.append(" ".join((*script.argv, *arguments)))

@@ -312,5 +312,7 @@ def test_new_writer_is_recorded_without_an_alert(outputs: Mock) -> None:
 def test_route_change_runs_an_urgent_script(outputs: Mock, announced, state, script) -> None:
     outputs.dispatcher.configure(msgspec.structs.replace(configuration(), bgp=script and Mock(notify=script)))
     outputs.dispatcher.route_changed("10.0.0.0/8", "cause", announced=announced)
-    outputs.notifier.run.assert_called_once_with("10.0.0.0/8", script, "ROUTE", "10.0.0.0/8", state, "cause", urgent=True)
+    outputs.notifier.run.assert_called_once_with(
+        "10.0.0.0/8", script, "ROUTE", "10.0.0.0/8", state, "cause", urgent=True, is_general=True
+    )
     outputs.fifos.write_service.assert_called_once_with(f"ROUTE 10.0.0.0/8 {state}")

@@ -421,3 +421,12 @@ async def test_only_the_script_of_a_failover_to_the_current_state_is_urgent(tmp_
     notifier.begin_state("VI_1")
     assert not notifier.has_urgent_scripts
     await notifier.flush(0)
+
+
+@pytest.mark.parametrize(("general", "is_problem"), [(shell("exit 1"), False), (Script(("/absent.sh",)), True)])
+async def test_exit_status_of_a_general_script_is_logged_but_is_no_problem(general: Script, is_problem: bool) -> None:
+    reports = FakeReporter()
+    notifier = new_notifier(reports)
+    notifier.run("VI_1", general, is_general=True)
+    await notifier.flush(5.0)
+    assert (bool(reports.problems), notifier.failed, general.argv[0] in " ".join(reports)) == (is_problem, 1, True)

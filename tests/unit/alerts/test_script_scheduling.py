@@ -7,6 +7,7 @@ import time
 import pytest
 
 from relevo.alerts import notify_scripts
+from relevo.host.processes.run_command import CommandResult, Outcome
 from relevo.host.processes.script_security import Command
 from relevo.model import GlobalDefs, Script
 from relevo.model.configuration import TimeoutAction
@@ -30,6 +31,7 @@ class Scripts(notify_scripts.Notifier):
             await asyncio.sleep(float(command.argv[0]))
         finally:
             self.ends.append(elapsed_s())
+        return CommandResult(Outcome.EXITED)
 
 
 @pytest.fixture
@@ -38,7 +40,7 @@ def scripts(monkeypatch):
     job = notify_scripts._Job  # its default time is that of the real clock
     monkeypatch.setattr(notify_scripts, "_Job", lambda *fields: job(*fields, queued_at=time.monotonic()))
     monkeypatch.setattr(notify_scripts, "prepare", lambda script, _: Command(script.argv, None))
-    monkeypatch.setattr(notify_scripts, "run_for_error", scripts.execute)
+    monkeypatch.setattr(notify_scripts, "run_and_log_error", scripts.execute)
     return scripts
 
 

@@ -2,7 +2,7 @@
 
     run_command                returns how the command ended
     run_with_last_line         also returns the last line that it printed
-    run_for_error              returns why it failed, and logs the last line of its standard error
+    run_and_log_error          if it fails, logs the last line of its standard error
     run_for_output             returns its standard output
     start, terminate_session   start and stop a long-running command
 
@@ -132,14 +132,14 @@ async def run_with_last_line(
     return result, line
 
 
-async def run_for_error(
+async def run_and_log_error(
     command: Command, timeout_s: float, report: Reporter, may_outlive: Callable[[], bool] | None = None
-) -> str:
-    """Run a command; return the failure reason, or an empty string on success. A failure logs the last line of standard error."""
+) -> CommandResult:
+    """Run a command. A failure logs the last line of standard error."""
     result, line = await run_with_last_line(command, timeout_s, only_stderr=True, may_outlive=may_outlive)
     if line and not result.succeeded:
         report(Log(f"Last output of script {command.argv[0]}: {line}"))
-    return result.reason
+    return result
 
 
 async def run_for_output(command: Command, timeout_s: float) -> bytes:

@@ -23,8 +23,8 @@ from relevo.host.processes import run_command as module
 from relevo.host.processes.run_command import (
     CommandResult,
     Outcome,
+    run_and_log_error,
     run_command,
-    run_for_error,
     run_for_output,
     use_pidfd_watcher,
 )
@@ -223,7 +223,7 @@ async def test_cancellation_after_the_timeout_still_kills_the_command(tmp_path: 
 def test_excessive_output_is_discarded_with_a_message() -> None:
     command = Command(["/bin/sh", "-c", "head -c 9000000 /dev/zero >&2 && exit 3"], None)
     lines: list[Any] = []
-    assert asyncio.run(run_for_error(command, 30.0, lines.append)) == "exited with status 3"
+    assert asyncio.run(run_and_log_error(command, 30.0, lines.append)).reason == "exited with status 3"
     assert [line.text for line in lines] == ["Last output of script /bin/sh: (the output exceeded 4 MB and was discarded)"]
 
 
