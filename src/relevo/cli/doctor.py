@@ -80,33 +80,43 @@ def doctor(file: str | None, *, as_json: bool, load: bool, config_id: str | None
     The report ends with the extensions: everything that Relevo changes on the host or sends to the network, and keepalived does
     not. It lists those of FILE, or else those of the running daemon, or else those of /etc/keepalived/keepalived.conf.
 
-    Exit 1 if neither the ipvs nor the ebpf data plane is available.
+    For a configuration without virtual servers, the report omits the data planes, and only names the extensions. Otherwise,
+    exit 1 if neither the ipvs nor the ebpf data plane is available.
     """
-    ipvs_plane, ebpf_plane = _ipvs(), _ebpf(load)
+    subject_results, report = _for_configuration(file, config_id, run_dir)
+    extensions = [extension.declaration for extension in report.extensions] if report else []
+    has_balancer = report is None or bool(report.plane)  # without a file, the host is tested for any use
+    planes = [_ipvs(), _ebpf(load)] if has_balancer or load else []
     results = [
         CheckResult("system", ok=True, found=f"Linux {platform.release()} on {platform.machine()}, {os.cpu_count()} CPUs"),
+        *(_plane_results(planes[0], planes[1], load=load) if planes else ()),
+        _namespaces(),
+        _isolation(),
+        *((*_forwarding(), *_interfaces(), *_paths(run_dir)) if planes else ()),
+        *subject_results,
+    ]
+    if as_json:
+        echo(json_of([*results, *map(_extension_result, extensions)]))
+    else:
+        for line in aligned([("ok" if result.ok else "--", result.name, result.found) for result in results]):
+            echo(line)
+        if has_balancer:
+            for extension in extensions:
+                _print_extension(extension)
+        elif extensions:
+            echo(f"\n    {', '.join(extension.title for extension in extensions)}; --json describes them")
+    sys.exit(1 if planes and not any(plane.ok for plane in planes) else 0)  # the proxy works everywhere, so it is ignored
+
+
+def _plane_results(ipvs_plane: CheckResult, ebpf_plane: CheckResult, *, load: bool) -> list[CheckResult]:
+    return [
         ipvs_plane,
         *(_ipvs_counters() if ipvs_plane.ok else ()),
         ebpf_plane,
         *(_ebpf_firewall() if load and ebpf_plane.ok else ()),
         _proxy(),
         *_unsupported_features(),
-        _namespaces(),
-        _isolation(),
-        *_forwarding(),
-        *_interfaces(),
-        *_paths(run_dir),
     ]
-    subject_results, extensions = _for_configuration(file, config_id, run_dir)
-    results += subject_results
-    if as_json:
-        echo(json_of([*results, *map(_extension_result, extensions)]))
-    else:
-        for line in aligned([("ok" if result.ok else "--", result.name, result.found) for result in results]):
-            echo(line)
-        for extension in extensions:
-            _print_extension(extension)
-    sys.exit(0 if ipvs_plane.ok or ebpf_plane.ok else 1)  # the proxy data plane works everywhere, so it is ignored here
 
 
 def _ipvs() -> CheckResult:
@@ -200,16 +210,16 @@ def _paths(run_dir: str | None) -> list[CheckResult]:
 
 def _for_configuration(
     file: str | None, config_id: str | None, run_dir: str | None
-) -> tuple[list[CheckResult], list[Declaration]]:
-    """Return the lines that depend on a configuration, of which the last introduces the extensions, and their declarations."""
+) -> tuple[list[CheckResult], ExtensionReport | None]:
+    """Return the lines that depend on a configuration, of which the last introduces the extensions, and its report."""
     try:
         report = find_extensions(file, config_id, run_dir)
     except RelevoError as error:
         hint = f" ({error.hint})" if error.hint else ""
-        return [CheckResult("extensions", ok=False, found=f"unknown: {error}{hint}")], []
+        return [CheckResult("extensions", ok=False, found=f"unknown: {error}{hint}")], None
     found = f"{len(report.extensions)} for {report.source}; {SWITCH_HINT}" if report.extensions else f"none for {report.source}"
     results = [*_for_services(report, config_id), CheckResult("extensions", ok=True, found=found)]
-    return results, [extension.declaration for extension in report.extensions]
+    return results, report
 
 
 def _for_services(report: ExtensionReport, config_id: str | None) -> list[CheckResult]:

@@ -71,6 +71,23 @@ def test_connection_sync_is_suggested_for_a_pair_without_it(default_file):
     assert "add 'lvs_sync_daemon lo V' to global_defs" in findings()["suggestion"]["found"]
 
 
+def test_file_without_virtual_servers_gets_no_data_plane_and_no_guessed_check(default_file, monkeypatch):
+    monkeypatch.setattr("relevo.planes.ipvs.unavailable_reason", lambda: "missing")
+    monkeypatch.setattr("relevo.planes.ebpf.unavailable_reason", lambda: "missing")
+    script = 'vrrp_script S {\n script "/usr/bin/redis-cli role"\n}\n'
+    instance = (
+        "vrrp_instance V {\n interface lo\n virtual_router_id 1\n track_script { S }\n virtual_ipaddress { 192.0.2.80 }\n}\n"
+    )
+    default_file.write_text(script + instance)
+    answer = CliRunner().invoke(doctor, [])
+    assert (answer.exit_code, "a local service" in answer.stdout, "--json describes" in answer.stdout) == (
+        0,
+        True,
+        True,
+    )
+    assert [word for word in ("plane ", "ebpf", "ipvs", "path check", "REDIS_CHECK", "When:") if word in answer.stdout] == []
+
+
 def test_named_file_with_extensions_off_has_none(default_file, tmp_path):
     default_file.write_text(SERVICE.format(80))
     file = tmp_path / "other.conf"

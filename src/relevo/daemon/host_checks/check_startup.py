@@ -14,18 +14,19 @@ from typing import Final
 from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.host_checks.check_referenced_files import OFFLINE_HINT, check_programs_of_unit, check_server_lists
-from relevo.daemon.host_checks.equivalent_checks import text_of
 from relevo.daemon.host_checks.script_users import check_script_users
 from relevo.errors import HostError
 from relevo.host.files.systemd_unit import UNIT, UNIT_USER, uses_unprivileged_unit
+from relevo.host.files.watched_files import read_head
 from relevo.host.processes.script_security import missing_identity
-from relevo.model import Configuration, Endpoint, Protocol
+from relevo.model import Configuration, Endpoint, Protocol, Script
 from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import expand_ranges
 from relevo.model.process import NETWORK_NAMESPACES
 
 OWN_PROGRAMS: Final = ("relevo", "keepalived")
 """A listener is the running daemon if it has such a name, or is an interpreter that runs such a program or module."""
+MAX_SCRIPT_BYTES: Final = 1 << 16
 SIGNAL_TEST: Final = re.compile(r"^(?:(?!\bsudo\b)[^#\n])*?\b((?:killall|pkill|kill) +-(?:s +)?0)\b", re.MULTILINE)
 """A command that tests for a process with signal 0, outside a comment and without ``sudo``."""
 UNIT_COMMAND: Final = re.compile(
@@ -110,10 +111,17 @@ def _check_track_files(configuration: Configuration) -> Iterator[ModelDiagnostic
             yield _warning(message, "create it", "track_file", file.name, "file", file.path, keyword="file")
 
 
+def _text_of(script: Script) -> str:
+    """Return a command line, followed by the lines of the script that it runs, without comments."""
+    head = read_head(script.argv[0], MAX_SCRIPT_BYTES) or b""
+    lines = head.decode(errors="replace").splitlines() if head.startswith(b"#!") else []
+    return "\n".join([" ".join(script.argv), *(line for line in lines if not line.lstrip().startswith("#"))])
+
+
 def _check_script_privileges(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Only root and the owner of a process may signal it, and only root may start or stop a unit."""
     for tracker in configuration.trackers.scripts if uses_unprivileged_unit() else ():
-        text = "" if tracker.script is None else text_of(tracker.script)
+        text = "" if tracker.script is None else _text_of(tracker.script)
         if found := SIGNAL_TEST.search(text):
             message = (
                 f"vrrp_script '{tracker.name}' uses '{found[1]}', which fails under {UNIT}: the user {UNIT_USER} may not signal "

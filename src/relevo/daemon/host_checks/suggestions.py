@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Final
 
-from relevo.daemon.host_checks.equivalent_checks import equivalent_checks
 from relevo.errors import HostError
 from relevo.firewall.conflicts import rule_against_clients
 from relevo.firewall.ruleset import Ruleset
@@ -31,7 +30,9 @@ RELEVO_PORTS: Final = frozenset((hello.PORT, heartbeat.PORT))
 
 def suggestions(configuration: Configuration, plane: str) -> Iterator[Suggestion]:
     """``plane`` is empty for a file without virtual servers."""
-    yield from equivalent_checks(configuration)
+    if names := [tracker.name for tracker in configuration.trackers.scripts if tracker.script is not None]:
+        message = f"vrrp_script '{names[0]}' runs a command; a built-in check starts no process, and can run every 0.2 s"
+        yield message, 'the guide "A VIP for a local service" has the checks for a service and for a database role'
     yield from _checked_ports_behind_firewall(configuration)
     yield from _redirected_vips(configuration)
     if not configuration.virtual_servers:
