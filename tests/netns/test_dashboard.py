@@ -156,7 +156,7 @@ def test_drain_requires_the_token_and_a_confirmation(session: Any) -> None:
     session.get(WEB_URL + SERVICE)
     for wanted, confirmation, state in (("Drain", "Drain", "DRAIN"), ("Ready", "Return to service", "UP")):
         press(session, wanted, within="//tr[@data-key='192.168.6.4:80']")
-        wait_until(lambda: session.find_elements("name", "reason"), 10, "the confirmation page is shown")
+        wait_until(lambda: session.find_elements("name", "reason"), 10, lambda: f"{session.current_url}\n{text(session)}")
         session.find_element("name", "reason").send_keys("disk swap")
         press(session, confirmation)
         wait_until(lambda state=state: f"192.168.6.4:80 {state}" in text(session), 10, f"the page shows {state}")  # type: ignore[misc]

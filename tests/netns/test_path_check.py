@@ -9,6 +9,7 @@ import struct
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.host import libc
@@ -47,6 +48,7 @@ def network():
         listener.bind(("::", PORT))
         listener.listen()
         run(built, "servers", "sysctl -qw net.ipv4.conf.all.arp_ignore=1")
+        run(built, "director", "sysctl -qw net.ipv4.conf.all.accept_local=1")  # it is the gateway of the DR servers too
         for host in ("client", "director", "servers"):
             with built.inside(host):
                 Path("/proc/sys/net/ipv4/conf/all/arp_announce").write_text("2")
@@ -102,6 +104,23 @@ def test_missing_vip_fails_dr_and_tun_but_not_nat_and_fullnat(network):
     assert check(network, both_versions(Forwarding.DR)) == [VERIFIED] * 2
     wait_until(lambda: not run(network, "servers", "ss -Htn state syn-recv"), 30, "the resets")
     assert not run(network, "servers", "ss -Htn state established")
+
+
+def test_dr_replies_through_the_node_need_accept_local(network):
+    add_vips(network)
+    assert check(network, both_versions(Forwarding.DR)) == [VERIFIED] * 2
+    run(network, "director", "sysctl -qw net.ipv4.conf.all.accept_local=0")
+    assert check(network, both_versions(Forwarding.DR)) == [failed(ReasonKind.REPLIES_NOT_ACCEPTED), VERIFIED]
+
+
+def test_udp_service_is_tried_at_the_tcp_port_of_its_check_and_an_idle_port_of_a_range_passes(network):
+    udp = target(VIRTUAL, Forwarding.DR, protocol=Protocol.UDP, port=53)
+    idle = target(VIRTUAL, Forwarding.DR, port=PORT + 1)
+    targets = [udp, replace(udp, check_port=PORT), replace(udp, check_port=PORT + 1), replace(idle, is_in_range=True), idle]
+    not_tcp = PathStatus.NOT_VERIFIED, ReasonKind.NOT_TCP
+    assert check(network, targets) == [not_tcp, *[failed(ReasonKind.NO_VIP_ON_SERVER)] * 4]
+    add_vips(network)
+    assert check(network, targets) == [not_tcp, *[VERIFIED] * 3, failed(ReasonKind.PORT_REFUSED)]
 
 
 @contextlib.contextmanager

@@ -43,6 +43,7 @@ MISTAKES = {
     "regex": ("#url", "regex healthy"),
     "virtual host": ("#service", "virtualhost wrong.example"),
     "check script": ("#server", "MISC_CHECK {\n misc_path /bin/false \n}"),
+    "shell operator": ("#server", 'MISC_CHECK {\n misc_path "/bin/true | grep ok" \n}'),
     "server address": (SERVERS[1], "10.74.0.21"),
     "server without the VIP": ("#service", server_block(SERVER_WITHOUT_VIP)),
     "service port": (" 80 {", " 88 {"),
@@ -70,7 +71,8 @@ RESULTS = {
     "digest": "Refused: .*fails HTTP_GET: digest",
     "regex": "Refused: .*fails HTTP_GET: regex",
     "virtual host": "Refused: .*fails HTTP_GET: status: 404 for /health.password=right",
-    "check script": "Rolled back: lb2: .*fails MISC_CHECK",
+    "check script": "Refused: .*fails MISC_CHECK",
+    "shell operator": "Rolled back: lb2: .* has a setting that can harm clients",
     "server address": "Refused: lb1: 10.74.0.21:80 .* fails HTTP_GET",
     "server without the VIP": f"Refused: lb1: {SERVER_WITHOUT_VIP}:80 .* fails the path check",
     "service port": "Refused: .*:88 fails HTTP_GET: connection refused",
@@ -82,13 +84,13 @@ RESULTS = {
     "VRRP password": "Refused: lb1: auth_type of V cannot change node by node",
     "VIP": "Refused: .*no vrrp_instance has its address 10.74.0.9",
     "router ID": "Refused: lb1: virtual_router_id of V cannot change node by node",
-    "tracked script": "Rolled back: lb2: V is in FAULT state: vrrp_script S failed",
+    "tracked script": "Refused: lb1: V vrrp_script S: trial check failed",
     "connection limit": CLIENTS_FAIL,
     "deny list": CLIENTS_FAIL,
 }
 """The result of each mistake, as a regular expression."""
-ONE_FOR_EACH_METHOD = ["check path", "server without the VIP", "weight", "router ID", "check script", "deny list"]
-"""These are detected by a check's trial, a path check, the capacity, the VRRP settings, a check on the backup and the clients."""
+ONE_FOR_EACH_METHOD = ["check path", "server without the VIP", "weight", "router ID", "shell operator", "deny list"]
+"""These are detected by a check's trial, a path check, the capacity, the VRRP settings, a problem of the backup and the clients."""
 VISIBLE_ONLY_TO_CLIENTS = ("connection limit", "deny list")
 CORRECT = {
     "new server": ("#service", server_block(SERVERS[2]), "warmup 0", "warmup 300"),
@@ -174,7 +176,8 @@ def test_correct_changes_are_accepted_and_lose_no_request(cluster: ChangeSite) -
             edit(cluster, CORRECT[name])
             report, failed, durations[name] = reload_under_traffic(cluster, name)
             assert (report.result, failed) == ("applied", {}), (name, report)
-            assert report.progress.index("lb2: verified") < report.progress.index("lb1: applying")
+            assert {"lb2: verified", "lb2: in effect"} & set(report.progress[: report.progress.index("lb1: applying")])
+        assert report.describe() == "Applied: verified on lb1, lb2"
         assert cluster.request(held) is None
     assert all(send_request(daemon.run_dir, schema.Plan()).changes == [] for daemon in cluster.nodes)
     assert max(durations.values()) <= TIME_LIMIT_S, durations

@@ -156,7 +156,9 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     outages: list[str] = []
     """Working services that would stop working, with the causes."""
     failed_trials: list[str] = []
-    """Servers that are new or in service, and fail a changed health check or the path check."""
+    """Servers that are new or in service and fail a changed health check or the path check, and trackers with a wrong result."""
+    untried: list[str] = []
+    """Changes that were not tried, and whose effect a verified reload cannot observe."""
 
 
 class Awaited(enum.StrEnum):

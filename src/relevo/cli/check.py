@@ -85,9 +85,11 @@ def check(
         notices += preflight.notices
         host_results = list(migration_diagnostics(compiled.configuration, file, config_id, plane))
         if compiled.configuration.virtual_servers:
-            from relevo.daemon.host_checks.check_forwarding_loops import check_forwarding_loops  # imports the firewall reader
+            from relevo.daemon.host_checks.forwarding_loops import HINT, forwarding_loops  # imports the firewall reader
 
-            host_results += check_forwarding_loops(compiled.configuration, plane)
+            for loop in forwarding_loops(compiled.configuration, plane):
+                severity = Severity.NOTE if loop.doubt else Severity.ERROR
+                host_results.append(ModelDiagnostic(severity, str(loop), HINT, ("virtual_server", loop.service.name)))
     blockers = [model_diagnostic for model_diagnostic in host_results if model_diagnostic.severity is not Severity.NOTE]
     notices += [model_diagnostic for model_diagnostic in host_results if model_diagnostic.severity is Severity.NOTE]
     for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *blockers:

@@ -57,6 +57,7 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         console=log_console or sys.stderr.isatty(),  # started interactively
         strict=strict,
         ignored_errors=loaded.ignored_errors,
+        harmful_settings=loaded.harmful_settings,
         fatal_error=loaded.blocking,
         config_id=config_id,
         notes=fallback_warnings(state_dir),

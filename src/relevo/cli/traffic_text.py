@@ -27,7 +27,7 @@ def format_usage(usage: Usage) -> str:
 
 def format_success_rate(service: ServiceSnapshot) -> str:
     if service.recent_attempts is None:
-        return "not measured"
+        return "not measured: Relevo cannot observe whether these clients are served"
     if service.success_rate is None:
         return "no recent attempts"
     return f"{service.success_rate:.1%} ({service.recent_attempts} attempted)"

@@ -132,10 +132,10 @@ class AddressProviders(Component):
     async def _follow_report_of_master(self, name: str) -> None:
         """Replace the answer of a provider that gives none. VIPs that may be here stay here until the master has moved them."""
         snapshot = await self.daemon.snapshot()
-        router_ids = {each.virtual_router_id for each in snapshot.vrrp.instances if each.name == name}
+        number = self.daemon.configuration.router_numbers().get(name)
         masters = (peer for peer in snapshot.balancer.directors[1:] if truncate(name, MAX_NAME) in peer.masters)
         reports = [peer.readiness.attached for peer in masters if peer.readiness and peer.readiness.attached is not None]
-        if any(router_ids.intersection(attached) for attached in reports):
+        if any(number in attached for attached in reports):
             self._answers[name] = False
         elif reports:
             self._answers.setdefault(name, True)

@@ -267,7 +267,9 @@ class Daemon:
         """Read a configuration for a reload. The result's ``error`` is set if it is rejected. A faulty file is recorded."""
         raise NotImplementedError
 
-    async def plan_candidate(self, candidate: LoadResult, lists: Mapping[str, str], *, run_checks: bool) -> ReloadPlan:
+    async def plan_candidate(
+        self, candidate: LoadResult, lists: Mapping[str, str], *, run_checks: bool, run_scripts: bool = False
+    ) -> ReloadPlan:
         """``lists`` has the stored copies that would replace prefix lists."""
         raise NotImplementedError
 

@@ -17,12 +17,13 @@ from msgspec.structs import replace
 
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
+from relevo.daemon.host_checks.forwarding_loops import forwarding_loops
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.errors import HostError
 from relevo.firewall.conflicts import Conflict, Effect, Search, find_conflicts
 from relevo.firewall.host_readiness import ScriptEffects, evaluate_host, is_forwarding_off_for, scripted_takeovers
 from relevo.firewall.service_connections import ipvs_tracks_connections
-from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, raise_or_clear
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.network.listening_ports import has_listener
 from relevo.model import Configuration, Forwarding, ServiceKey
@@ -61,6 +62,7 @@ class FirewallMonitor(Component):
         self._connections_when_closed: dict[ServiceKey, int] = {}
         self._always_closed: set[ServiceKey] | None = None  # in every search so far
         self._raised: frozenset[str] = frozenset()
+        self._loop = ""
         self._has_reported_gap = False
         self._readiness = HostReadiness()
         self._script_effects = ScriptEffects()
@@ -144,7 +146,16 @@ class FirewallMonitor(Component):
             reason = f"{conflict.message}: {conflict.hint}"
             self.report(RaiseProblem(Kind.FIREWALL_CONFLICT, subject, reason, level, owners=owners(SubjectKind.SERVICE, subject)))
         self._clear_except(frozenset(map(subject_of, first)))
+        await self._report_loops(configuration)
         return cpu_s
+
+    async def _report_loops(self, configuration: Configuration) -> None:
+        loops = await in_daemon_thread(lambda: list(forwarding_loops(configuration, self.daemon.plane.name)))
+        reason = next((str(loop) for loop in loops if not loop.doubt), "")
+        if reason != self._loop:  # each report causes a snapshot
+            self._loop = reason
+            command = f"relevo check {self.daemon.options.file}"
+            self.report(raise_or_clear(Kind.HARMFUL_SETTING, "the load balancer", reason, suggested_command=command))
 
     async def _without_connections(self, closed: Sequence[Conflict]) -> list[Conflict]:
         """Return the closed ports that have had no connection since an earlier round found them.
@@ -207,7 +218,7 @@ class FirewallMonitor(Component):
 
 def _timed_search(configuration: Configuration, plane: str, local: frozenset[str]) -> tuple[Search, HostReadiness, float]:
     started = time.thread_time()
-    search = find_conflicts(configuration, plane, with_closed=True)
+    search = find_conflicts(configuration, plane, with_closed=True, with_fin=True)
     readiness = evaluate_host(configuration, plane, search.conflicts, local)
     return search, readiness, time.thread_time() - started
 

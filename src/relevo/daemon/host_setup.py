@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -16,12 +17,12 @@ from relevo.daemon import balancer, checker, sandbox
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.host_checks import list_references
 from relevo.errors import HostError
-from relevo.fsm.reporting import Incident, raise_or_clear
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, raise_or_clear
 from relevo.host import libc
 from relevo.host.files.path_security import insecure_reason
 from relevo.host.network.ping_group_range import PingGroupRange
 from relevo.host.network.sysctl import Sysctl
-from relevo.host.processes.script_security import use_scripts
+from relevo.host.processes.script_security import prepare_startable, use_scripts
 from relevo.model import Configuration
 from relevo.model.checks import PingCheck
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -30,6 +31,7 @@ from relevo.model.subject import SubjectKind, owners
 from relevo.severity import Severity
 
 IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
+TAKEOVER_SCRIPTS: Final = ("attach_script", "fence_script", "notify_master", "notify")
 
 
 def set_up_process(configuration: Configuration, name: str) -> socket.socket | None:
@@ -61,7 +63,11 @@ def set_up_process(configuration: Configuration, name: str) -> socket.socket | N
 
 
 class Paths(Component):
-    """Resolves the links of the scripts, and warns if another user could replace the daemon's directories."""
+    """Resolves the links of the scripts, reports those of a takeover that cannot start, and warns of insecure directories."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._problems: dict[tuple[Kind, str], RaiseProblem] = {}
 
     async def open(self) -> None:
         self.configure(self.daemon.configuration)  # for ``startup_script``
@@ -75,6 +81,26 @@ class Paths(Component):
 
     def configure(self, configuration: Configuration) -> None:
         use_scripts((script for script, _, _ in list_references.scripts(configuration)), configuration.global_defs)
+        previous, self._problems = self._problems, {(each.kind, each.subject): each for each in _unusable_scripts(configuration)}
+        for name in previous.keys() - self._problems.keys():
+            self.report(ClearProblem(*name))
+        for problem in self._problems.values():
+            self.report(problem)
+
+
+def _unusable_scripts(configuration: Configuration) -> Iterator[RaiseProblem]:
+    """A script that runs only at a takeover would otherwise be found missing during an outage."""
+    for script, keyword, path in list_references.scripts(configuration):
+        if keyword not in TAKEOVER_SCRIPTS or path[0] == "bgp":
+            continue
+        try:
+            prepare_startable(script, configuration.global_defs)
+        except HostError as error:
+            if keyword == "attach_script":
+                owner = owners(SubjectKind.INSTANCE, path[1])
+                yield RaiseProblem(Kind.CANNOT_SERVE, path[1], f"{keyword} cannot run: {error}", owners=owner)
+            else:
+                yield RaiseProblem(Kind.NOT_IN_EFFECT, f"{keyword} {script.argv[0]}", str(error))
 
 
 class LocalIgmpReports(Component):

@@ -43,6 +43,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether lines sent to syslog are copied to standard error."""
     strict: bool = False
     """Whether a file with any diagnostic is rejected."""
+    harmful_settings: str = ""
+    """The settings of the file at startup from which clients can suffer."""
     ignored_errors: str = ""
     """The errors that caused parts of the file to be ignored at startup."""
     fatal_error: str = ""

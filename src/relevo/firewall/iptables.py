@@ -38,7 +38,7 @@ _COUNTERS_SIZE: Final = 16
 
 
 class LegacyIptables:
-    """The tables of this network namespace. Only root can open the list of tables, so it is opened early and kept open."""
+    """The tables of this network namespace. Their list needs root or the file's group, so it is opened early and kept open."""
 
     def __init__(self) -> None:
         self._lists: dict[int, int] = {}
@@ -49,6 +49,9 @@ class LegacyIptables:
 
     def present(self) -> bool:
         return any(map(self._has_tables, _PREFIXES))
+
+    def has_unlisted_tables(self) -> bool:
+        return any(self._has_tables(version) for version in _PREFIXES if version not in self._lists)
 
     def _has_tables(self, version: int) -> bool:
         if version in self._lists:

@@ -235,9 +235,9 @@ def legacy_hooks(*tables: str) -> set[int]:
 
 
 def has_unreadable_tables() -> bool:
-    """Whether legacy iptables may have tables that a ``Ruleset`` omits, because only root can list them."""
+    """Whether legacy iptables may have tables that a ``Ruleset`` omits, because this user may not list them."""
     with contextlib.closing(iptables.LegacyIptables()) as legacy:
-        return os.geteuid() != 0 and legacy.present()
+        return os.geteuid() != 0 and legacy.has_unlisted_tables()
 
 
 def _any_packet(version: int) -> Packet:

@@ -60,6 +60,8 @@ class ReloadCommand(msgspec.Struct, frozen=True, array_like=True, tag="reload"):
     rollback: bool = False
     is_node_specific: bool = False
     """Whether the change affects only settings in which nodes may differ. It is known when the change is confirmed."""
+    is_on_all_nodes: bool = False
+    """Whether every node has been told to apply the change, so that their differences must end."""
 
 
 class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -68,7 +70,7 @@ class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
     phase: Phase | None = None
     """``None`` if the node does not know the change, for example after a restart."""
     reason: str = ""
-    """Why the change has failed on this node; once it is verified, what could not be verified."""
+    """Why the change has failed on this node; once it has passed, why it cannot be called verified."""
     changes: int = 0
     is_active: bool = False
     """Whether clients are sent to the node."""
@@ -83,6 +85,8 @@ class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
     """The services, servers and VIPs with clients that the change removes."""
     keys: tuple[int, ...] = ()
     """The keyed digests of the running and of the planned keys."""
+    impact: str = ""
+    """How the change affects the clients of an active node."""
 
 
 class SetOverride(msgspec.Struct, frozen=True, array_like=True, tag="override"):

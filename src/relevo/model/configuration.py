@@ -23,7 +23,7 @@ from relevo.model.snmp import Snmp
 from relevo.model.sysctls import Sysctl
 from relevo.model.tls import TlsClient
 from relevo.model.trackers import Trackers
-from relevo.model.vrrp import GarpPace, SyncGroup, VirtualAddress, VrrpInstance
+from relevo.model.vrrp import GarpPace, SyncGroup, VirtualAddress, VrrpInstance, ordinals, router_number
 from relevo.model.web import Web
 
 
@@ -286,6 +286,11 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
             if instance.name not in names and any(_may_be_gateway(vip, addresses) for vip in instance.all_addresses):
                 names.add(instance.name)
         return tuple(each for each in self.vrrp_instances if each.name in names)
+
+    def router_numbers(self) -> dict[str, int]:
+        """Return the ``router_number`` of each instance, by name."""
+        ordinal_of = ordinals(self.vrrp_instances)
+        return {each.name: router_number(each.virtual_router_id, ordinal_of[each.name]) for each in self.vrrp_instances}
 
     def notifies_takeovers(self) -> bool:
         """Whether a script or the reader of a FIFO acts when this node becomes master."""

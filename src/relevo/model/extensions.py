@@ -19,6 +19,7 @@ from relevo.model.checks import AgentCheck, DatabaseCheck
 from relevo.model.configuration import Configuration
 from relevo.model.endpoint import Protocol
 from relevo.model.local_connections import ResetScope
+from relevo.model.path_check import direct_check_port
 from relevo.model.port_ranges import overlapping_keys
 from relevo.model.services import Forwarding, VirtualServer, has_backups
 
@@ -92,6 +93,11 @@ def _tcp_services(configuration: Configuration) -> Iterator[VirtualServer]:
 
 def _has_tcp(configuration: Configuration) -> bool:
     return any(_tcp_services(configuration))
+
+
+def _has_paths_to_check(configuration: Configuration) -> bool:
+    servers = ((service.keys[0], server) for service in configuration.virtual_servers for server in service.possible_servers)
+    return _has_tcp(configuration) or any(direct_check_port(key, server) for key, server in servers)
 
 
 def _has_passive_checks(configuration: Configuration) -> bool:
@@ -308,10 +314,11 @@ class Extension(enum.Enum):
         ),
         trigger=(
             "The clients of a service fail although its servers pass their checks. The capture also runs if a service has few "
-            "successful connections while the host drops packets."
+            "successful connections while the host drops packets. A DR or TUN service without a TCP port, such as UDP, is "
+            "checked every ten seconds while it has clients, at the TCP port of its health check."
         ),
         purpose="The status shows where the connections stop.",
-        applies=_has_tcp,
+        applies=_has_paths_to_check,
         request="`relevo doctor` and `relevo explain`, for one path check",
     )
     CONNECTION_RESETS = Declaration(

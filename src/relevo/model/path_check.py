@@ -13,10 +13,11 @@ from typing import Final
 
 import msgspec
 
-from relevo.model.endpoint import Endpoint
+from relevo.model.checks import NetworkCheck
+from relevo.model.endpoint import Endpoint, Protocol
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import ServerEntry
-from relevo.model.services import Forwarding, ServiceKey
+from relevo.model.service_table import TRANSLATING, ServerEntry
+from relevo.model.services import Forwarding, RealServer, ServiceKey
 
 _ON_SERVER: Final = {
     ReasonKind.NO_VIP_ON_SERVER: ReasonKind.SHOW_VIP,
@@ -68,6 +69,18 @@ class PathTarget(msgspec.Struct, frozen=True):
     service: ServiceKey
     server: ServerEntry
     is_active: bool = True
+    check_port: int = 0
+    """The result of ``direct_check_port``, which replaces the port of the service."""
+    is_in_range: bool = False
+    """Whether the data plane has made this service from a port range."""
+
+
+def direct_check_port(key: ServiceKey, server: RealServer) -> int:
+    """Return the TCP port of a DR or TUN server's health check if the service has no TCP port to try; otherwise 0."""
+    if server.forwarding in TRANSLATING or key.mark or (key.protocol is Protocol.TCP and key.endpoint.port):
+        return 0
+    checks = (check for check in server.checks if isinstance(check, NetworkCheck) and check.transport is Protocol.TCP)
+    return next((check.connect.port for check in checks if check.connect.address == server.endpoint.address), 0)
 
 
 class PathStatus(enum.StrEnum):

@@ -57,6 +57,8 @@ class Kind(enum.StrEnum):
     has changed. ``relevo reload --force`` applies it without verification."""
     CONFIG_ERRORS = "config_errors", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
     """The configuration file has a non-fatal error, such as a value that is out of range."""
+    HARMFUL_SETTING = "harmful_setting", "has a setting that can harm clients", "follow the hint of relevo check, and reload"
+    """A valid setting drops the packets for a VIP, as ``vrrp_strict`` does, or makes the result of a check meaningless."""
     NOT_IN_EFFECT = "not_in_effect", "is not in effect", "fix the cause and reload"
     """A configured setting could not be applied, usually because of a missing file, privilege or kernel feature."""
     PROCESS_UNRESPONSIVE = (
@@ -172,6 +174,12 @@ class Kind(enum.StrEnum):
         "give the nodes the same VRRP settings, allow IP protocol 112 between them, or remove the VIP from the other host",
     )
     """A firewall or switch drops VRRP adverts, the VRRP settings of the nodes differ, or another host uses the VIP."""
+    FOREIGN_MASTER = (
+        "foreign_master",
+        "has a master that is not in directors",
+        "stop VRRP on that host, or add it to directors; auth_hmac makes the nodes ignore such adverts",
+    )
+    """A host outside the cluster, such as a retired keepalived node, has won the election and receives the clients."""
     ADVERTS_BLOCKED = (
         "adverts_blocked",
         "is losing VRRP adverts, although heartbeats arrive",
@@ -249,8 +257,8 @@ class Kind(enum.StrEnum):
     """A peer listed in ``directors`` is in FAULT state, has a failed local service, or could not serve a virtual server that
     works on this node."""
     CANNOT_SERVE = "cannot_serve", "would not be served after a failover to this node"
-    """This backup's firewall closes the port or drops the replies, a route is missing, IP forwarding is off, or a local
-    service does not listen on the VIP. Fix the cause that the problem names."""
+    """This backup's firewall closes the port or drops the replies, a route is missing, IP forwarding is off, a local
+    service does not listen on the VIP, or ``attach_script`` cannot run. Fix the cause that the problem names."""
     BACKUP_UNREACHABLE = "backup_unreachable", "is not receiving adverts and may not take over if this node fails"
     """Adverts to a ``unicast_peer`` cause ICMP errors, because the host is down, runs no VRRP daemon or has a firewall that
     rejects them. Start the peer, and allow IP protocol 112 between the nodes."""
@@ -351,7 +359,7 @@ class Kind(enum.StrEnum):
         "has a failed notify script",
         "perform the script's actions manually; this warning clears at the next state change",
     )
-    """A notify script could not be started, exited with a non-zero status or timed out."""
+    """A notify script could not be started or timed out, or one for a single state exited with a non-zero status."""
     LOG_INCOMPLETE = "log_incomplete", "is losing lines", "check the destination of connection_log"
     """The connection log cannot be written, or connections end faster than they can be logged. Forwarding is not affected."""
     FIFO_FAILS = "fifo_fails", "is not delivering events to its reader", "fix the FIFO or the program that reads it"

@@ -119,9 +119,9 @@ class Readiness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     obstacle: str = ""
     """Why the node could not serve the VIPs of an instance: a fault, or a failed local service. Another role is no obstacle."""
     attached: tuple[int, ...] | None = None
-    """The VRIDs whose VIPs the provider is known to route to the node, as their master; ``None`` without a provider."""
+    """The instances, by ``router_number``, whose VIPs are known to be routed to this master; ``None`` without a provider."""
     no_provider: tuple[int, ...] = ()
-    """The VRIDs of which the node is not master, and whose provider does not answer it."""
+    """The instances of which the node is not master, and whose provider does not answer it."""
     open_ports: tuple[int, ...] = ()
     """The CRC-32 of the names of up to 8 checked ports that remote clients could reach on the node."""
     closed_ports: tuple[int, ...] = ()

@@ -141,6 +141,7 @@ class ReasonKind(enum.StrEnum):
     MUST_AGREE = "must_agree", "{} must match on all nodes; a mismatch can cause split brain"
     ADDRESSES_MUST_AGREE = "addresses_must_agree", "the VIPs must match on all nodes and must not be in use on any other host"
     SYNC_MUST_AGREE = "sync_must_agree", "this setting must match on all nodes; with a mismatch, a failover may drop connections"
+    KEYS_MUST_AGREE = "keys_must_agree", "the nodes must have a key in common, or they lose contact with each other"
     DIRECTORS_MUST_AGREE = (
         "directors_must_agree",
         "this setting must match on all nodes; with a mismatch, they may lose contact with each other",
@@ -148,6 +149,8 @@ class ReasonKind(enum.StrEnum):
     NEW_ROUTER = "new_router", "the new instance takes its VIPs unless a master with the same settings is advertising"
     INSTANCE_REMOVED = "instance_removed", "its VIPs stay reachable only if another node runs this instance"
     TRACKER_DECIDES = "tracker_decides", "the tracker's result may cause a failover; {}"
+    FAILURE_UNNOTICED = "failure_unnoticed", "it may no longer cause a failover"
+    VIPS_REMOVED = "vips_removed", "the clients of this VIP are no longer served"
     MAY_MOVE = "may_move", "no master is known, so the VIPs may move; {}"
     STAYS_MASTER = "stays_master", "this change does not move the VIPs away from this node"
     STAYS_BACKUP = "stays_backup", "the VIPs stay on {} (priority {})"
@@ -181,6 +184,9 @@ class ReasonKind(enum.StrEnum):
     WRITER_RULE = "writer_rule", "if several servers pass, single_writer decides whether they all receive connections"
     ALL_FAIL = "all_fail", "all of its real servers fail a health check"
     AGENT_ANSWERED = "agent_answered", "trial check ran ({}): the agent may change the weight"
+    TRACKER_TRIAL_FAILS = "tracker_trial_fails", "trial check failed ({}), but it must pass on this node"
+    TRACKER_TRIAL_PASSES = "tracker_trial_passes", "trial check passed, but it must fail on this node"
+    TRACKER_MAY_FAIL = "tracker_may_fail", "trial check failed ({}), which is acceptable on this node"
     TRIAL_IMPOSSIBLE = "trial_impossible", "the check cannot run before the reload ({})"
     TRIAL_TIMED_OUT = "trial_timed_out", "trial check did not finish before the plan timed out"
     TRIAL_SKIPPED = "trial_skipped", "check not run: if it fails, the server is taken out of service"
@@ -276,6 +282,11 @@ class ReasonKind(enum.StrEnum):
     NO_VIP_ON_NODE = "no_vip_on_node", "the VIP is not assigned to this node"
     REVERSE_PATH_FILTER = "reverse_path_filter", "rp_filter drops the clients, because the route to them uses another interface"
     REPLIES_DROPPED = "replies_dropped", "the firewall of this node drops the replies that it should forward"
+    REPLIES_NOT_ACCEPTED = (
+        "replies_not_accepted",
+        "the DR server routes its replies through this node, which drops them because their source is its own VIP; set the "
+        "sysctl accept_local on the server's interface of this node, or give the server another gateway",
+    )
     FORWARDING_OFF = "forwarding_off", "IP forwarding is off on this node ({})"
     FIREWALL_DROPS = "firewall_drops", "the firewall of this node drops the clients ({})"
     CLIENTS_IN_SERVER_SUBNET = (

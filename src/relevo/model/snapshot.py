@@ -105,6 +105,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The interface as keepalived's state dump describes it, such as ``vrrp.51, vmac on eth0`` with ``use_vmac``."""
     virtual_router_id: int
     """Virtual router ID (VRID)."""
+    ordinal: int = 0
+    """Distinguishes the instances that have the same VRID on other interfaces or IP versions. It is the same on all nodes."""
     version: int
     """VRRP version."""
     priority: int
@@ -141,6 +143,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """IP address of the current master; empty if no master is detected."""
     master_priority: int
     """Priority of the current master."""
+    has_foreign_master: bool = False
+    """Whether the master is known to be none of the nodes in ``directors``."""
     master_hardware_address: str = ""
     """MAC address with which the master announced the VIPs; empty until it has announced them."""
     faults: tuple[str, ...] = ()

@@ -17,6 +17,8 @@ A field without a docstring corresponds to the keyword of the same name (``relev
 from __future__ import annotations
 
 import enum
+from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -254,6 +256,11 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
         return ":" in self.multicast_group
 
     @property
+    def identity(self) -> tuple[str, bool, int]:
+        """What identifies a virtual router on a node. Only its router ID may also be that of another one."""
+        return self.interface, self.is_ipv6, self.virtual_router_id
+
+    @property
     def ipv4_macvlans(self) -> tuple[VirtualLink, ...]:
         """The macvlans whose addresses need ARP settings on the base interface."""
         if self.is_ipv6 and all(":" in vip.address for vip in self.all_addresses):
@@ -283,6 +290,24 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
         """Return the interface of a VIP as ip-link(8) names it: ``eth0``, or ``vrrp.51@eth0`` for a virtual link."""
         bases = (f"@{link.base}" for link in self.virtual_links if link.name == address.device)
         return (address.device or self.interface) + next(bases, "")
+
+
+VRID_COUNT: Final = 256
+
+
+def ordinals(instances: Iterable[VrrpInstance]) -> dict[str, int]:
+    """Number the instances that share a VRID, by name. Nodes may have other names and interfaces, so the VIPs give the order."""
+    counts = Counter[int]()
+    numbered = {}
+    for instance in sorted(instances, key=lambda each: (each.is_ipv6, sorted(vip.address for vip in each.all_addresses))):
+        numbered[instance.name] = counts[instance.virtual_router_id]
+        counts[instance.virtual_router_id] += 1
+    return numbered
+
+
+def router_number(virtual_router_id: int, ordinal: int) -> int:
+    """Return the number by which hellos name an instance. It is the VRID unless an earlier instance has the same one."""
+    return ordinal * VRID_COUNT + virtual_router_id
 
 
 def virtual_mac_address(virtual_router_id: int, *, ipv6: bool) -> str:

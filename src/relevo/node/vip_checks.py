@@ -113,7 +113,10 @@ class VipChecks:
             return _clear(target, progress)
         progress.failures += 1
         progress.position = (progress.position + 1) % len(target.vips)
-        if progress.is_reported or progress.failures < max(MIN_FAILURES, len(target.vips)):
+        if progress.is_reported:
+            return []
+        if progress.failures < max(MIN_FAILURES, len(target.vips)):
+            progress.due = now + MIN_INTERVAL_S  # a long interval must not delay the report
             return []
         progress.is_reported = True
         values = (target.check.name, target.check.target, ", ".join(target.vips), result.reason)

@@ -28,7 +28,7 @@ from relevo.model.snapshot import (
 )
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.engine import VrrpEngine
-from relevo.node.vrrp.heartbeat.outlook import outlook
+from relevo.node.vrrp.heartbeat.outlook import has_foreign_master, outlook
 from relevo.node.vrrp.inputs import NetworkState
 from relevo.node.vrrp.reconcile_addresses import resolve, static_network, virtual_addresses
 from relevo.node.vrrp.reconcile_routes import entries_of, missing_entries
@@ -100,6 +100,7 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
         interface=instance.interface,
         interface_description=instance.interface_description,
         virtual_router_id=instance.virtual_router_id,
+        ordinal=router.ordinal,
         version=instance.version,
         priority=machine.priority,
         base_priority=instance.priority,
@@ -110,6 +111,7 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
         takeover_s=takeover.takeover_s,
         takeover_by=takeover.takeover_by,
         successor=takeover.successor,
+        has_foreign_master=has_foreign_master(router, engine.heartbeat_failover, engine.configuration.directors, now),
         in_maintenance=machine.preemption.in_maintenance,
         no_successor=takeover.no_successor or UNSET,
         # Advertised addresses come first; ``advertised`` is the index of the first excluded one.

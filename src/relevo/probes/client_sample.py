@@ -37,6 +37,8 @@ COLLECT_S: Final = 1.2
 """Seconds for which new connections are added to the sample."""
 FOLLOW_S: Final = 1.3
 """Further seconds for which only the sampled connections are captured."""
+FIRST_SYN_S: Final = 8.5
+"""Seconds that ``awaits_syn`` waits. In its first 15 s, a connection repeats its SYN after at most 8 s."""
 MAX_CONNECTIONS: Final = 32
 RETRANSMISSION_S: Final = 0.8
 """Slightly less than the second after which TCP first retransmits a SYN (RFC 6298 §2.1)."""
@@ -68,10 +70,10 @@ class _Fault(NamedTuple):
     is_next_hop_silent: bool = False
 
 
-def sample_clients(services: Sequence[ServiceKey]) -> list[ClientSample]:
+def sample_clients(services: Sequence[ServiceKey], *, awaits_syn: bool = False) -> list[ClientSample]:
     """Return a sample for each service that has received a SYN. The services have an address and a single port."""
     try:
-        attempts = _capture({key.endpoint for key in services}) if services else {}
+        attempts = _capture({key.endpoint for key in services}, awaits_syn=awaits_syn) if services else {}
         ruleset = Ruleset()
         return [_evaluate(key, attempts[key.endpoint], ruleset) for key in services if key.endpoint in attempts]
     except (OSError, HostError):  # the path check reports a missing capability
@@ -132,10 +134,14 @@ class _Attempts:
             attempt.has_server_reply = True
 
 
-def _capture(services: set[Endpoint]) -> dict[Endpoint, list[_Attempt]]:
+def _capture(services: set[Endpoint], *, awaits_syn: bool) -> dict[Endpoint, list[_Attempt]]:
     """Return the attempts of each service that has received any SYN."""
     attempts = _Attempts(services)
     with contextlib.closing(TcpCapture(_accept_handshakes_of(services))) as capture:
+        for captured in capture.read(FIRST_SYN_S) if awaits_syn else ():
+            attempts.record(captured, accepts_new=True)
+            if attempts.by_service:
+                break
         for captured in capture.read(COLLECT_S):
             attempts.record(captured, accepts_new=True)
             if len(attempts.by_ends) >= MAX_CONNECTIONS:

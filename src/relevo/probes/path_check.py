@@ -9,6 +9,9 @@
 A SYN-ACK is answered with a reset, so the application sees no connection. If no reply arrives, the SYN is repeated, together with
 an ordinary SYN to the server's own address. A reply to only that one shows that the forwarding method is set up wrongly.
 
+With DR and IPv4, a SYN from a remote address comes first. If its reply arrives, the server routes the replies to remote clients
+through this node, which forwards them only with ``accept_local``.
+
 ``check_paths`` blocks, and needs CAP_NET_RAW.
 """
 
@@ -25,6 +28,7 @@ from typing import Final, NamedTuple
 from relevo.errors import HostError
 from relevo.host.network.local_addresses import list_addresses
 from relevo.host.network.route_lookup import mac_of_next_hop, resolve, route_to
+from relevo.host.network.sysctl import read_value
 from relevo.host.sockets.raw_tcp import Captured, SegmentSender, TcpCapture
 from relevo.host.sockets.socket_filter import accept_sequence_prefix
 from relevo.model import Endpoint, Forwarding, Protocol, Tunnel
@@ -43,8 +47,12 @@ SOURCE_PORTS: Final = range(61000, 65536)
 """These are above the ports that Linux assigns by default."""
 REMOTE_SOURCES: Final = {4: "198.19.255.254", 6: "2001:2::fffe"}
 """The NAT source of a node that has only one network. No host has these addresses (RFC 2544, RFC 5180)."""
+REMOTE_REPLY_S: Final = 0.05
+"""Seconds for which the reply to a remote address may follow the other one, because the server must resolve its gateway."""
 
 _Outcome = tuple[PathStatus, ReasonKind | None]
+_VERIFIED: Final[_Outcome] = PathStatus.VERIFIED, None
+_REFUSED: Final[_Outcome] = PathStatus.FAILED, ReasonKind.PORT_REFUSED
 
 
 class _Path(NamedTuple):
@@ -61,25 +69,33 @@ class _Path(NamedTuple):
         """Return the path of an ordinary connection to the server."""
         return _Path(Forwarding.FULLNAT, self.route.source, Endpoint(self.server, self.destination.port), self.server, self.route)
 
+    def remote(self) -> _Path:
+        return self._replace(source=REMOTE_SOURCES[4])
+
 
 def check_paths(targets: Sequence[PathTarget], vips: Collection[str], *, terminates: bool) -> list[PathResult]:
     """Check all targets at once. With ``terminates``, the data plane opens its own connections to the servers."""
     try:
         addresses = [own for own in list_addresses() if own.scope == 0]  # RT_SCOPE_UNIVERSE
         plans = [_plan(target, addresses, vips, terminates=terminates) for target in targets]
-        probed = _probe({plan for plan in plans if isinstance(plan, _Path)})
+        probed = _probe({plan for plan in plans if isinstance(plan, _Path)}, {own.address for own in addresses})
         outcomes = [probed[plan] if isinstance(plan, _Path) else plan for plan in plans]
     except (OSError, HostError) as error:
         reason = ReasonKind.NEEDS_NET_RAW if isinstance(error, PermissionError) else ReasonKind.PROBE_NOT_SENT
         outcomes = [(PathStatus.NOT_VERIFIED, reason)] * len(targets)
     results = []
     for target, outcome in zip(targets, outcomes, strict=True):
-        # A server need not listen on the first port of a range, and its reset has taken the same path as a SYN-ACK.
-        is_unused_port = outcome[1] is ReasonKind.PORT_REFUSED and target.service.last_port and not target.server.endpoint.port
-        status, cause = (PathStatus.VERIFIED, None) if is_unused_port else outcome
+        is_unused_port = outcome == _REFUSED and _may_be_closed(target)  # a reset takes the path of a SYN-ACK
+        status, cause = _VERIFIED if is_unused_port else outcome
         found = Reason(cause, next_step=command_on_server(cause, target.service)) if cause else None
         results.append(PathResult(target.service, target.server.endpoint, status, found))
     return results
+
+
+def _may_be_closed(target: PathTarget) -> bool:
+    """A server need not listen on every port of a range, nor at the VIP on the port of its health check."""
+    is_range = target.is_in_range or target.service.last_port > 0
+    return target.check_port > 0 or (is_range and target.server.endpoint.port in (0, target.service.endpoint.port))
 
 
 def _plan(target: PathTarget, addresses: Sequence[Address], vips: Collection[str], *, terminates: bool) -> _Path | _Outcome:
@@ -88,6 +104,8 @@ def _plan(target: PathTarget, addresses: Sequence[Address], vips: Collection[str
     forwarding = Forwarding.FULLNAT if terminates else server.forwarding
     to_vip = forwarding in (Forwarding.DR, Forwarding.TUN)
     destination = key.endpoint if to_vip else Endpoint(server.endpoint.address, server.endpoint.port or key.endpoint.port)
+    if target.check_port:
+        destination = Endpoint(destination.address, target.check_port)
     try:
         route = route_to(server.endpoint.address)
     except OSError:
@@ -106,7 +124,7 @@ def _plan(target: PathTarget, addresses: Sequence[Address], vips: Collection[str
         elsewhere = set(vips) - {each.address for each in own}
         sources = [*(address for address in server.local_addresses if address not in elsewhere), route.source]
     blockers = {
-        ReasonKind.NOT_TCP: key.protocol is not Protocol.TCP,
+        ReasonKind.NOT_TCP: key.protocol is not Protocol.TCP and not target.check_port,
         ReasonKind.NO_FIXED_PORT: not destination.port,
         ReasonKind.SERVER_IS_LOCAL: route.is_local,
         ReasonKind.NAT_ON_BACKUP: forwarding is Forwarding.NAT and not target.is_active,
@@ -128,12 +146,21 @@ def _outside_addresses(own: Sequence[Address], server_link: int, vip: str) -> li
     ]
 
 
-def _probe(paths: set[_Path]) -> dict[_Path, _Outcome]:
+def _probe(paths: set[_Path], own_addresses: Collection[str]) -> dict[_Path, _Outcome]:
     if not paths:
         return {}
     with contextlib.closing(_Prober()) as prober:
-        prober.run(paths)
+        prober.run(paths, {path.remote() for path in paths if _would_drop_replies(path, own_addresses)})
         return {path: prober.outcome(path) for path in paths}
+
+
+def _would_drop_replies(path: _Path, own_addresses: Collection[str]) -> bool:
+    """Whether the kernel drops a packet from the server whose source is the VIP. It has no such test for IPv6."""
+    vip = path.destination.address
+    if path.forwarding is not Forwarding.DR or ":" in vip or vip not in own_addresses:
+        return False
+    interfaces = ("all", socket.if_indextoname(path.route.link))
+    return all(read_value(f"/proc/sys/net/ipv4/conf/{name}/accept_local") == "0" for name in interfaces)
 
 
 class _Prober:
@@ -147,7 +174,16 @@ class _Prober:
         self._final: dict[_Path, _Outcome] = {}
         self._provisional: dict[_Path, _Outcome] = {}  # applies unless a later packet is the correct reply
 
-    def run(self, paths: set[_Path]) -> None:
+    def run(self, paths: set[_Path], remote: set[_Path]) -> None:
+        self._send_syns(remote)
+        self._exchange(paths)
+        for captured in self._capture.read(REMOTE_REPLY_S) if remote else ():
+            self._receive(captured)
+        for path, syn in self._sent.values():
+            if path in remote:  # the server would repeat its SYN-ACK
+                self._send(path, syn._replace(flags=tcp.RST, sequence=syn.sequence + 1))
+
+    def _exchange(self, paths: set[_Path]) -> None:
         for attempt in range(ATTEMPTS):
             pending = paths - self._final.keys()
             if not pending:
@@ -160,6 +196,8 @@ class _Prober:
                     return
 
     def outcome(self, path: _Path) -> _Outcome:
+        if path.forwarding is Forwarding.DR and self._final.get(path.remote()) in (_VERIFIED, _REFUSED):
+            return PathStatus.FAILED, ReasonKind.REPLIES_NOT_ACCEPTED
         if known := self._final.get(path) or self._provisional.get(path):
             return known
         if path.direct() in self._final:
@@ -189,6 +227,8 @@ class _Prober:
         if captured.packet_type == socket.PACKET_OUTGOING or sequence not in self._sent:
             return
         path, syn = self._sent[sequence]
+        if path.forwarding is Forwarding.DR and captured.packet_type != socket.PACKET_HOST:  # it is sent to another gateway
+            return
         if not reply.flags & tcp.ACK:
             # A server without the VIP has routed the SYN back to this node, which may now send it to a server that replies.
             if path.forwarding in (Forwarding.DR, Forwarding.TUN) and captured.packet_type == socket.PACKET_HOST:
@@ -198,9 +238,9 @@ class _Prober:
         elif path.forwarding is Forwarding.NAT and not _comes_from_next_hop(captured, path.route):
             self._provisional[path] = PathStatus.FAILED, ReasonKind.NO_RETURN_ROUTE
         elif reply.flags & tcp.RST:
-            self._final.setdefault(path, (PathStatus.FAILED, ReasonKind.PORT_REFUSED))
+            self._final.setdefault(path, _REFUSED)
         elif reply.flags & tcp.SYN:
-            self._final.setdefault(path, (PathStatus.VERIFIED, None))
+            self._final.setdefault(path, _VERIFIED)
             self._send(path, syn._replace(flags=tcp.RST, sequence=sequence + 1))
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.model.cluster_commands import Phase
 
@@ -37,6 +37,11 @@ class Symbol(enum.Enum):
     ABORT = enum.auto()
     # A reload or rollback that is not part of this change.
     OTHER_RELOAD = enum.auto()
+
+
+class PhaseResult(NamedTuple):
+    symbol: Symbol
+    reason: str = ""
 
 
 TRANSITIONS: Final[Mapping[tuple[Phase, Symbol], Phase]] = {

@@ -1,7 +1,8 @@
 """Compares the snapshots after a verified reload with the one before it, and decides whether the change works.
 
-Only what worked before the reload and is still configured can fail, and the checks that the reload has changed. A result that
-is unknown is never a success: it is pending, and fails after a time limit.
+What worked before the reload and is still configured must still work, the changed checks must pass, and the node must have no new
+problem (``new_problems``). A result that is unknown is never a success: it is pending and fails after a time limit, or it is a
+caveat, with which the change stays in effect but is not called verified.
 
 The clients are judged by the problems and rates of the balancer's history (``node.balancer.clients``), which begins a new period
 after the reload. The health status tolerates denied and limited clients, because it cannot know whether they are wanted. Here,
@@ -11,20 +12,19 @@ the rates before the reload show that they were served.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
-from relevo.fsm.tracker_weights import tracker_effect
-from relevo.model import Configuration, Tracked, TrackerKind
+from relevo.model import Configuration, TrackerKind
 from relevo.model.checks import DatabaseCheck
-from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES
-from relevo.model.snapshot import ServiceSnapshot, Snapshot, TrafficRates
+from relevo.model.snapshot import ServiceSnapshot, Snapshot, TrackerSnapshot, TrafficRates
 from relevo.model.tracker_kinds import DECLARED_BY
 from relevo.model.vrrp_state import VrrpState
-from relevo.node.vrrp.tracker_values import SourceKey
 from relevo.reload.impact.checks import ChangedCheck, changed_checks
 from relevo.reload.impact.failures import ServersOutOfService, WorkingServices, is_working, servers_by_name
-from relevo.reload.reload_phases import Symbol
+from relevo.reload.impact.trackers import is_adverse
+from relevo.reload.new_problems import CLIENT_PROBLEMS, NewProblems
+from relevo.reload.reload_phases import PhaseResult, Symbol
 
 BACKUP_WATCH_S: Final = 2.0
 """Seconds for which a node without clients is watched."""
@@ -45,12 +45,6 @@ FAILED_SHARE: Final = 0.5
 """A service has stopped working if less than this share of its earlier successes remains."""
 DECLINING_SHARE: Final = 0.95
 _ACCESS_DROPS: Final = ("drop_denied", "drop_source_rate", "drop_source_open")
-_CLIENT_PROBLEMS: Final = (Kind.CLIENTS_NOT_SERVED, Kind.CLIENTS_REFUSED, Kind.HANDSHAKES_FAILING)
-
-
-class PhaseResult(NamedTuple):
-    symbol: Symbol
-    reason: str = ""
 
 
 def receives_clients(snapshot: Snapshot) -> bool:
@@ -68,7 +62,7 @@ def is_settling(snapshot: Snapshot) -> bool:
     """
     if snapshot.reloaded_at <= snapshot.started_at or not snapshot.balancer.services or not receives_clients(snapshot):
         return False
-    has_problem = any(problem.kind in _CLIENT_PROBLEMS for problem in snapshot.raised_problems)
+    has_problem = any(problem.kind in CLIENT_PROBLEMS for problem in snapshot.raised_problems)
     return snapshot.taken_at - snapshot.reloaded_at < (SETTLING_LIMIT_S if has_problem else ACTIVE_WATCH_S)
 
 
@@ -79,16 +73,24 @@ class ReloadWatch:
     """
 
     def __init__(
-        self, before: Snapshot, previous: Configuration, new: Configuration, now: float, *, changes_access: bool
+        self,
+        before: Snapshot,
+        previous: Configuration,
+        new: Configuration,
+        now: float,
+        problems: NewProblems,
+        *,
+        changes_access: bool,
     ) -> None:
         out_of_service = ServersOutOfService(before)
         changed = changed_checks(previous, new, other_tls_files=False)
         self._changed = [each for each in changed if not out_of_service.includes((each.service.name, each.server.endpoint))]
-        self._earlier_values = _values_of_changed_trackers(before, previous, new)
+        trackers = _trackers_of(before)
+        self._without_result = {(instance, each.name) for instance, each in trackers if each.value is None}
+        self._working_trackers = {(instance, each.name) for instance, each in trackers if not is_adverse(each)}
+        self._problems = problems
         self._working = WorkingServices(before)
-        self._faulty = {instance.name for instance in before.vrrp.instances if instance.state == VrrpState.FAULT}
         self._before = {service.key: service for service in before.balancer.services if is_working(service)}
-        self._troubled = {problem.subject for problem in before.raised_problems}
         self._obstructed = set(before.host.obstacles)
         # These drops are not counted by service, so they are evidence only against a change that can cause them.
         self._access_drops = _access_drops(before) if changes_access else None
@@ -98,12 +100,16 @@ class ReloadWatch:
         self._active_since = now if receives_clients(before) else None
 
     def accept_failed_trials(self) -> None:
-        """Judge only the services, the clients and the instances, because the operator expects a changed check to fail."""
+        """The operator expects a changed check to fail. ``NewProblems`` names the effects."""
         self._changed = []
-        self._earlier_values = {}
+        self._working_trackers = set()
 
-    def judge(self, snapshot: Snapshot, now: float) -> PhaseResult:
-        findings = list(self._findings(snapshot, now))
+    def judge(self, snapshot: Snapshot, now: float, *, is_on_all_nodes: bool = False) -> PhaseResult:
+        if missing := snapshot.missing_reason("vrrp", "balancer"):
+            findings = [PhaseResult(Symbol.PENDING, missing)]
+        else:
+            findings = list(self._findings(snapshot, now))
+            findings += self._problems.judge(snapshot, now, is_on_all_nodes=is_on_all_nodes, awaits_results=bool(findings))
         for finding in findings:
             if finding.symbol is Symbol.FAILED:
                 return finding
@@ -124,38 +130,38 @@ class ReloadWatch:
         return PhaseResult(Symbol.PASSED if now >= ends else Symbol.PENDING)
 
     def _caveats(self, snapshot: Snapshot) -> Iterator[str]:
-        """A new service whose port is closed harms no working one, and the operator may open the port afterwards."""
-        if unmeasured := [after.name for before, after in self._pairs(snapshot) if _is_no_longer_measured(before, after)]:
-            yield f"the success of the clients of {', '.join(unmeasured)} is no longer measured"
+        if self._problems.accepted:
+            yield self._problems.accepted[0]
+        for before, after in self._pairs(snapshot) if receives_clients(snapshot) else ():
+            if _is_no_longer_measured(before, after):
+                yield f"the success of the clients of {after.name} is no longer measured"
+            elif _remaining_share(before, after) < DECLINING_SHARE:
+                yield _describe_decline(before, after)
+            elif _has_lost_clients(before, after):
+                yield f"no client has reached {after.name} since the change"
+        # On a master, this is no problem until clients fail. The operator may open the port afterwards.
         if name := next((name for name in snapshot.host.obstacles if name not in self._obstructed), None):
             yield f"{name} cannot serve remote clients: {snapshot.host.obstacles[name]}"
 
     def _findings(self, snapshot: Snapshot, now: float) -> Iterator[PhaseResult]:
-        if missing := snapshot.missing_reason("vrrp", "balancer"):
-            yield PhaseResult(Symbol.PENDING, missing)
-            return
         yield from self._changed_checks(snapshot)
-        yield from self._instances(snapshot, now)
-        yield from self._changed_trackers(snapshot)
+        yield from self._trackers(snapshot)
         undiscovered = {source.service for source in snapshot.sources if source.changed_at is None and not source.problem}
         for service in snapshot.balancer.services:
-            if is_working(service) or not self._working.includes(service.name, [service.key]):
+            if is_working(service):
                 continue
             if service.name in undiscovered:
                 yield PhaseResult(Symbol.PENDING, f"{service.name} is waiting for its discovery source")
-            else:
+            elif self._working.includes(service.name, [service.key]):
                 yield _stopped_service(service)
         for failure in self._client_failures(snapshot, now):
             yield PhaseResult(Symbol.FAILED, failure)
 
     def _client_failures(self, snapshot: Snapshot, now: float) -> Iterator[str]:
-        for problem in snapshot.raised_problems:
-            if problem.kind in _CLIENT_PROBLEMS and problem.subject not in self._troubled:
-                yield f"{problem.subject} {SENTENCES[problem.kind]}: {problem.reason}"
         drops = 0 if self._access_drops is None else max(0, _access_drops(snapshot) - self._access_drops)
         for before, after in self._pairs(snapshot):
             if (after.recent_attempts or 0) >= MIN_ATTEMPTS and _remaining_share(before, after) < FAILED_SHARE:
-                yield f"the success rate of {after.name} has fallen from {before.success_rate:.0%} to {after.success_rate:.0%}"
+                yield _describe_decline(before, after)
             elif _rejects_most(before.rates, after.rates, drops, now - self._applied_at):
                 yield f"{after.name} refuses, denies or limits most of its clients"
 
@@ -177,39 +183,22 @@ class ReloadWatch:
                 yield PhaseResult(Symbol.PENDING, f"{check.kind} of {subject} has no result")
             elif check.cannot_run or (check.failures and not _selects_role(changed)):
                 yield PhaseResult(Symbol.FAILED, f"{subject} fails {check.kind}: {check.last_result}")
-            elif check.failures and check.up:
+            elif bool(check.failures) == check.up:  # it is falling, or has not yet passed ``rise`` times
                 yield PhaseResult(Symbol.PENDING, f"{check.kind} of {subject} is being retried")
 
-    def _instances(self, snapshot: Snapshot, now: float) -> Iterator[PhaseResult]:
-        for instance in snapshot.vrrp.instances:
-            if instance.name in self._faulty:
-                continue
-            if any(tracker.kind == TrackerKind.SCRIPT and tracker.value is None for tracker in instance.trackers):
-                yield PhaseResult(Symbol.PENDING, f"a script of {instance.name} has no result")
-            elif instance.state == VrrpState.FAULT and not instance.is_standby:
-                is_settled = now - self._applied_at >= BACKUP_WATCH_S  # a new interface or BFD session needs time to come up
-                reason = f"{instance.name} is in FAULT state: {instance.reason}"
-                yield PhaseResult(Symbol.FAILED if is_settled else Symbol.PENDING, reason)
-
-    def _changed_trackers(self, snapshot: Snapshot) -> Iterator[PhaseResult]:
-        for instance in snapshot.vrrp.instances:
-            for tracker in instance.trackers:
-                line = Tracked(TrackerKind(tracker.kind), tracker.name, tracker.weight, tracker.reverse)
-                earlier = self._earlier_values.get((line.kind, line.name))
-                has_worked = earlier is not None and not tracker_effect(line, earlier).is_adverse
-                if has_worked and tracker_effect(line, tracker.value).is_adverse:
-                    subject = f"{DECLARED_BY[line.kind]} {line.name} of {instance.name}"
-                    yield PhaseResult(Symbol.FAILED, f"{subject} worked before the change, and now fails")
+    def _trackers(self, snapshot: Snapshot) -> Iterator[PhaseResult]:
+        """A file or a reversed tracker can lower the priority without causing a problem."""
+        for instance, tracker in _trackers_of(snapshot):
+            subject = f"{DECLARED_BY.get(TrackerKind(tracker.kind), tracker.kind)} {tracker.name} of {instance}"
+            if tracker.kind == TrackerKind.SCRIPT and tracker.value is None:
+                if (instance, tracker.name) not in self._without_result:
+                    yield PhaseResult(Symbol.PENDING, f"{subject} has no result")
+            elif is_adverse(tracker) and (instance, tracker.name) in self._working_trackers:
+                yield PhaseResult(Symbol.FAILED, f"{subject} worked before the change, and now fails")
 
 
-def _values_of_changed_trackers(before: Snapshot, previous: Configuration, new: Configuration) -> dict[SourceKey, int | None]:
-    old, declared = previous.trackers, new.trackers
-    changed = {(TrackerKind.SCRIPT, each.name) for each in declared.scripts if each not in old.scripts}
-    changed |= {(TrackerKind.FILE, each.name) for each in declared.files if each not in old.files}
-    changed |= {(TrackerKind.PROCESS, each.name) for each in declared.processes if each not in old.processes}
-    trackers = (tracker for instance in before.vrrp.instances for tracker in instance.trackers)
-    values = {(TrackerKind(tracker.kind), tracker.name): tracker.value for tracker in trackers}
-    return {key: value for key, value in values.items() if key in changed}
+def _trackers_of(snapshot: Snapshot) -> list[tuple[str, TrackerSnapshot]]:
+    return [(instance.name, tracker) for instance in snapshot.vrrp.instances for tracker in instance.trackers]
 
 
 def _remaining_share(before: ServiceSnapshot, after: ServiceSnapshot) -> float:
@@ -217,6 +206,15 @@ def _remaining_share(before: ServiceSnapshot, after: ServiceSnapshot) -> float:
     if not before.success_rate or after.success_rate is None:
         return 1.0
     return after.success_rate / before.success_rate
+
+
+def _describe_decline(before: ServiceSnapshot, after: ServiceSnapshot) -> str:
+    return f"the success rate of {after.name} has fallen from {before.success_rate:.0%} to {after.success_rate:.0%}"
+
+
+def _has_lost_clients(before: ServiceSnapshot, after: ServiceSnapshot) -> bool:
+    had_steady_clients = before.rates is not None and before.rates.connections * ACTIVE_WATCH_S >= MIN_ATTEMPTS
+    return had_steady_clients and after.rates is not None and not after.rates.connections
 
 
 def _is_no_longer_measured(before: ServiceSnapshot, after: ServiceSnapshot) -> bool:

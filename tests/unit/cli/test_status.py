@@ -86,7 +86,7 @@ def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
         "TCP 192.0.2.80:80 wrr: UP for 30 s, 1/2 servers up (weight 1, quorum 1)\n"
         "  connections/s: 20.0 new, refusals not measured\n"
         "  in: 4.2k bytes/s, 100 packets/s; out: not measured\n"
-        "  success rate: not measured\n"
+        "  success rate: not measured: Relevo cannot observe whether these clients are served\n"
         "  server                   state  weight  active half-open     total   new/s share/exp  last check\n"
         "  10.0.0.1:80              UP          1       3         -        70    20.0     31%/-  none\n"
         "  10.0.0.2:80              MAINT       0       0         -         0       -       -/-  "

@@ -92,6 +92,7 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
     (Kind.TRACKER_FAILS, cluster(vi_1={"trackers": (replace(SCRIPT, value=0),)}), "VI_1 G chk"),
     (Kind.TWO_MASTERS, cluster(vi_1={"dropped": DroppedSnapshot("192.0.2.2", "version", NOW)}), "VI_1 G"),
     (Kind.TWO_MASTERS, cluster(balancer={"directors": (PEER, replace(LB2, masters=("VI_1",)))}), "VI_1 G"),
+    (Kind.FOREIGN_MASTER, cluster(vi_1={"state": "BACKUP", "has_foreign_master": True}), "VI_1 G"),
     (Kind.DIRECTORS_DIFFER, cluster(balancer={"directors": (PEER, replace(LB2, services="b"))}), "lb2 192.0.2.2"),
     (
         Kind.PEER_UNREACHABLE,
@@ -133,7 +134,7 @@ OF_THE_NODE = {
     Kind.NOTHING_CONFIGURED, Kind.RELOAD_REJECTED, Kind.ROLLED_BACK, Kind.CONFIG_ERRORS, Kind.PROCESS_UNRESPONSIVE,
     Kind.PROCESS_LIMITED, Kind.SUPERVISION_FAILED, Kind.STATE_NOT_SAVED, Kind.STATE_NOT_READ, Kind.OVERRIDES_LOST,
     Kind.ACCESS_LIST_ERRORS, Kind.WEB_FAILS, Kind.DBUS_FAILS, Kind.SNMP_FAILS, Kind.WITNESS_UNREACHABLE, Kind.SYNC_FAILS,
-    Kind.SYNC_INCOMPLETE, Kind.ALERTS_STUCK, Kind.ALERTS_LOST, Kind.FIFO_FAILS, Kind.LOG_INCOMPLETE,
+    Kind.SYNC_INCOMPLETE, Kind.ALERTS_STUCK, Kind.ALERTS_LOST, Kind.FIFO_FAILS, Kind.LOG_INCOMPLETE, Kind.HARMFUL_SETTING,
 }  # fmt: skip
 
 

@@ -40,6 +40,7 @@ class Network:
         self.route = SelectedRoute(2, SERVER.address, "10.0.0.1", False)
         self.respond = lambda syn: [reply(syn)]
         self.mac = MAC
+        self.accept_local = "1"
         self.sent = []
         self.waited_s = 0
         self.is_open = False
@@ -85,6 +86,7 @@ def network(monkeypatch):
     patch(
         "list_addresses", lambda: [link_scope, *(Address(link, ip, 24, "", "", 0, 0) for ip, link in network.addresses.items())]
     )
+    patch("read_value", lambda _: network.accept_local)
     patch("route_to", lambda _: network.route)
     patch("mac_of_next_hop", lambda _: network.mac)
     patch("resolve", lambda _: setattr(network, "mac", MAC))
@@ -189,6 +191,19 @@ def test_reply_to_an_ordinary_syn_alone_identifies_the_forwarding_method_as_the_
 def test_only_a_syn_ack_on_the_return_path_verifies_a_server(network, forwarding, respond, outcome):
     network.respond = respond
     assert check(forwarding) == outcome
+
+
+def test_dr_reply_to_a_remote_address_fails_only_if_it_arrives_here_and_would_be_dropped(network):
+    assert check(DR) == VERIFIED
+    network.accept_local = "0"
+    assert check(DR) == (FAILED, Cause.REPLIES_NOT_ACCEPTED)
+    network.sent.clear()
+    network.respond = lambda syn: [reply(syn)] * (syn.source.address == "10.0.0.1")
+    assert check(DR) == VERIFIED
+    assert [each.flags for each, _ in network.sent if each.source.address == "198.19.255.254"] == [tcp.SYN, tcp.RST]
+    network.respond = lambda syn: [reply(syn)]
+    del network.addresses[VIP.address]
+    assert check(DR) == VERIFIED, "a backup does not have the VIP"
 
 
 def test_reset_verifies_only_a_server_that_uses_the_ports_of_a_range(network):

@@ -121,7 +121,7 @@ def test_changed_file_content_is_assessed_by_purpose():
         "lvs_sync_key": ReasonKind.SYNC_MUST_AGREE,
     }
     expected |= {
-        "directors_key": ReasonKind.DIRECTORS_MUST_AGREE,
+        "directors_key": ReasonKind.KEYS_MUST_AGREE,
         "future purpose": ReasonKind.IMPACT_UNKNOWN,
         "web": ReasonKind.WEB_RESTARTS,
     }
@@ -225,7 +225,7 @@ CHANGES = [  # the old and the new text, the context, and each consequence with 
     ("weight 2", "weight 3", {"file": HASHED, "steps": [LOSES]}, "1 HAPPENS ANOTHER_SERVER"),
     ("weight 0", "weight 2", {"file": FILE.replace("weight 2", "weight 0")}, "1 NOT_KNOWN SERVERS_NEED NAT NEEDS_ROUTE"),
     ("weight 2", "weight 3\nnotify_up /u", {"steps": [GAINS, LEAVES]}, "1 NOT_KNOWN SCRIPT_NOT_RUN; 1 HARMLESS CONNECTIONS_STAY"),
-    ("{ 10.0.0.1 }", "{ 10.0.0.3 }", {}, "1 NOT_KNOWN ADDRESSES_MUST_AGREE"),
+    ("{ 10.0.0.1 }", "{ 10.0.0.3 }", {}, "1 HAPPENS VIPS_REMOVED; 1 NOT_KNOWN ADDRESSES_MUST_AGREE"),
     ("wrr", "dh", {}, "1 HAPPENS ANOTHER_SERVER"),
     ("mh", "rr", {"file": HASHED}, "1 HAPPENS ANOTHER_SERVER"),
     ("wrr", "rr", {}, "1 HARMLESS CONNECTIONS_STAY"),
@@ -252,6 +252,10 @@ def test_change_has_exactly_its_consequences(old, new, context, expected):
 LOCAL = Result(Failure.LOCAL_ERROR, "no address", local=True)
 
 
+def trials_of(changed_checks):
+    return checks.select_trials(each.check for each in changed_checks)
+
+
 def changed(old, new):
     return checks.changed_checks(model(FILE), model(FILE.replace(old, new)), other_tls_files=False)
 
@@ -267,7 +271,7 @@ def changed(old, new):
 )
 def test_trial_result_of_changed_check_is_reported(result, impact, expected):
     edited = changed("path /", "path /health")
-    first, second = checks.trial_impact(edited, {checks.select_trials(edited)[0]: result})
+    first, second = checks.trial_impact(edited, {trials_of(edited)[0]: result})
     down, _ = checks.trial_impact(edited, {edited[0].check: result}, [(SERVICE, edited[0].server.endpoint)])
     assert (down.certainty, down.why) == (
         (HAPPENS, Reason(ReasonKind.CHECK_PASSES_AGAIN)) if result == Result() else (impact, expected)
@@ -285,7 +289,7 @@ def test_agent_check_has_a_known_impact_only_if_the_agent_reports_a_failure():
 
 def test_service_with_all_trials_failing_is_reported():
     edited = changed("path /", "path /health")
-    *_, last = checks.trial_impact(edited, dict.fromkeys(checks.select_trials(edited), Result(Failure.STATUS, "500")))
+    *_, last = checks.trial_impact(edited, dict.fromkeys(trials_of(edited), Result(Failure.STATUS, "500")))
     assert (last.subjects, last.why.kind) == ((SERVICE,), ReasonKind.ALL_FAIL)
 
 
@@ -299,10 +303,10 @@ def test_single_writer_expects_exactly_one_passing_trial():
 
 def test_trials_exclude_scripts_and_are_limited():
     scripted = changed("HTTP_GET { url { path / } }", "MISC_CHECK { misc_path /bin/true }")
-    assert checks.select_trials(scripted) == ()
+    assert trials_of(scripted) == ()
     assert {impact.why.kind for impact in checks.trial_impact(scripted, {})} == {ReasonKind.SCRIPT_NOT_RUN}
     servers = "".join(f"real_server 10.0.1.{number} 80 {{ TCP_CHECK {{ }} }}\n" for number in range(1, 200))
-    assert len(checks.select_trials(changed("protocol TCP", f"protocol TCP\n{servers}"))) == 64
+    assert len(trials_of(changed("protocol TCP", f"protocol TCP\n{servers}"))) == 64
 
 
 def test_unchanged_checks_are_run_only_if_tls_files_change():

@@ -8,8 +8,10 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import HostReadiness
 from relevo.model.reason import SENTENCES
 from relevo.model.snapshot import SourceSnapshot, TrackerSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
-from relevo.reload.reload_phases import Symbol
-from relevo.reload.verdict import PhaseResult, ReloadWatch, is_settling
+from relevo.observe.health import health_of
+from relevo.reload.new_problems import NewProblems
+from relevo.reload.reload_phases import PhaseResult, Symbol
+from relevo.reload.verdict import ReloadWatch, is_settling
 from tests.unit.observe.snapshots import AWAITED, DOWN, REFUSED, node, router, server, service
 from tests.unit.reload.reloads import FIRST_CHECK, OLD, PASSED, state, with_script
 
@@ -37,6 +39,11 @@ SECOND_UNCHECKED = node(service(server(1, checks=(PASSED,)), server(2, checks=(A
 NAME = service().name
 MOST_REJECTED = f"{NAME} refuses, denies or limits most of its clients"
 VERIFIED = PhaseResult(Symbol.PASSED)
+
+
+def watch_of(before, previous, new, now, *, changes_access=False, force=False):
+    problems = NewProblems(health_of(before, every_subject=True).problems, before, force=force)
+    return ReloadWatch(before, previous, new, now, problems, changes_access=changes_access)
 
 
 def failed(reason):
@@ -76,7 +83,7 @@ VERDICTS = {
     "no script result": (
         state(),
         with_role(trackers=(TrackerSnapshot(kind="script", name="S", weight=0),)),
-        failed("a script of VI_1 has no result after 60 s"),
+        failed("vrrp_script S of VI_1 has no result after 60 s"),
         60,
     ),
     "unresponsive worker": (state(), SILENT, failed(f"{SILENT.missing_reason('balancer')} after 60 s"), 60),
@@ -86,7 +93,7 @@ VERDICTS = {
         failed(f"{NAME} is waiting for its discovery source after 60 s"),
         60,
     ),
-    "fault": (state(), with_role(state="FAULT", reason="eth0 is down"), failed("VI_1 is in FAULT state: eth0 is down"), 2),
+    "fault": (state(), with_role(state="FAULT", reason="eth0 is down"), failed("VI_1 is in FAULT state: eth0 is down"), 3),
     "existing fault": (with_role(state="FAULT"), with_role(state="FAULT"), VERIFIED, 2),
     "clients fail": (
         BUSY,
@@ -115,7 +122,7 @@ VERDICTS = {
 
 @pytest.mark.parametrize(("before", "after", "verdict", "second"), VERDICTS.values(), ids=VERDICTS)
 def test_verdict_and_its_time(before, after, verdict, second):
-    watch = ReloadWatch(before, OLD, FIRST_CHECK, 100.0, changes_access=True)
+    watch = watch_of(before, OLD, FIRST_CHECK, 100.0, changes_access=True)
     verdicts = [watch.judge(after, 100.0 + each) for each in range(1, second + 1)]
     assert verdicts == [*[PhaseResult(Symbol.PENDING)] * (second - 1), verdict]
 
@@ -132,7 +139,7 @@ def test_verdict_and_its_time(before, after, verdict, second):
     ids=["moved into a group", "group with another port", "new service", "other protocol", "clients of a moved service"],
 )
 def test_verification_recognises_a_service_by_its_key_or_its_name(changes, verdict):
-    watch = ReloadWatch(BUSY, OLD, OLD, 100.0, changes_access=False)
+    watch = watch_of(BUSY, OLD, OLD, 100.0)
     assert watch.judge(state(**changes), 101.0) == verdict
 
 
@@ -160,12 +167,12 @@ def test_node_with_clients_has_no_baseline_shortly_after_a_reload(snapshot, age_
         ("/bin/new", (0, 1), {"weight": 0, "reverse": True}, True),
         ("/bin/new", (0, 0), {"weight": -60}, False),
         ("/bin/new", (0, 1), {"weight": -60}, False),
-        ("/bin/old", (1, 0), {"weight": -60}, False),
+        ("/bin/old", (1, 0), {"weight": -60}, True),
     ],
 )
-def test_changed_tracker_that_worked_must_not_fail(command, values, line, is_failure):
+def test_tracker_that_worked_must_not_fail(command, values, line, is_failure):
     before, after = (with_role(trackers=(TrackerSnapshot(kind="script", name="S", value=value, **line),)) for value in values)
-    watch = ReloadWatch(before, with_script("/bin/old"), with_script(command), 100.0, changes_access=False)
+    watch = watch_of(before, with_script("/bin/old"), with_script(command), 100.0, changes_access=False)
     expected = failed("vrrp_script S of VI_1 worked before the change, and now fails")
     assert watch.judge(after, 101.0) == (expected if is_failure else PhaseResult(Symbol.PENDING))
 
@@ -173,5 +180,54 @@ def test_changed_tracker_that_worked_must_not_fail(command, values, line, is_fai
 @pytest.mark.parametrize(("is_new", "caveat"), [(True, "shop cannot serve remote clients: a rule drops them"), (False, "")])
 def test_new_obstacle_of_the_host_is_named_but_fails_no_change(is_new, caveat):
     closed = replace(state(), host=HostReadiness(obstacles={"shop": "a rule drops them"}))
-    watch = ReloadWatch(state() if is_new else closed, OLD, OLD, 0.0, changes_access=False)
+    watch = watch_of(state() if is_new else closed, OLD, OLD, 0.0)
     assert (watch.judge(closed, 10.0).symbol, watch.caveat) == (Symbol.PASSED, caveat)
+
+
+def with_problem(kind, level=Level.WARNING, subject="it"):
+    return replace(state(), raised_problems=(Problem.of(level, kind, subject),))
+
+
+def outcome(watch, after, **options):
+    """Return the first result that is not pending, its second, and the caveat."""
+    results = ((watch.judge(after, float(second), **options), second) for second in range(1, 100))
+    result, second = next(each for each in results if each[0].symbol is not Symbol.PENDING)
+    return result.symbol, second, watch.caveat
+
+
+@pytest.mark.parametrize("kind", Kind)
+@pytest.mark.parametrize("level", [Level.WARNING, Level.CRITICAL])
+@pytest.mark.parametrize("force", [False, True])
+def test_no_kind_of_new_problem_is_verified(kind, level, force):
+    after = with_problem(kind, level)
+    if kind is Kind.SERVERS_DOWN:
+        after = replace(after, balancer=state(DOWN).balancer)
+    symbol, _, caveat = outcome(watch_of(state(), OLD, OLD, 0.0, force=force), after, is_on_all_nodes=True)
+    assert symbol is Symbol.FAILED or caveat
+    assert outcome(watch_of(after, OLD, OLD, 0.0), after, is_on_all_nodes=True) == (Symbol.PASSED, 8, "")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "options", "expected"),
+    [
+        (state(), with_problem(Kind.NOT_IN_EFFECT), {}, (Symbol.FAILED, 6, "")),
+        (state(), with_problem(Kind.VIP_NOT_SERVED, Level.CRITICAL), {}, (Symbol.FAILED, 3, "")),
+        (with_problem(Kind.FIREWALL_CONFLICT), with_problem(Kind.FIREWALL_CONFLICT, Level.CRITICAL), {}, (Symbol.FAILED, 3, "")),
+        (with_problem(Kind.SERVICE_DOWN, Level.CRITICAL), with_problem(Kind.SERVICE_ON_SORRY_SERVER), {}, (Symbol.PASSED, 8, "")),
+        (state(), with_problem(Kind.VIPS_DIFFER), {}, (Symbol.PASSED, 8, "")),
+        (state(), with_problem(Kind.VIPS_DIFFER), {"is_on_all_nodes": True}, (Symbol.FAILED, 60, "")),
+        (state(), with_problem(Kind.UNDER_ATTACK), {}, (Symbol.PASSED, 8, f"it {Kind.UNDER_ATTACK.sentence}")),
+        (BUSY, busy(0, recent_attempts=0), {}, (Symbol.PASSED, 8, f"no client has reached {NAME} since the change")),
+    ],
+    ids=["warning", "critical", "worse", "relieved", "in progress", "nodes differ", "new defence", "clients vanish"],
+)
+def test_new_problem_fails_a_change_once_it_has_lasted(before, after, options, expected):
+    assert outcome(watch_of(before, OLD, OLD, 0.0), after, **options) == expected
+
+
+def test_problem_that_ends_within_its_grace_period_fails_no_change():
+    watch = watch_of(state(), OLD, OLD, 0.0)
+    for second in range(1, 20):
+        snapshot = with_problem(Kind.NOT_IN_EFFECT) if second % 5 else state()
+        assert watch.judge(snapshot, float(second)).symbol is not Symbol.FAILED
+    assert watch.judge(state(), 20.0) == VERIFIED

@@ -37,7 +37,7 @@ def _serve_copy(context: click.Context, _: click.Parameter, client_format: int |
 @click.option("--verify", is_flag=True, help="Refuse a change whose trials fail, and roll back if a service stops working.")
 @click.option("--all-nodes", is_flag=True, help="Verify on every node, the backups first; roll back all if one fails.")
 @click.option("--copy", is_flag=True, help="With --all-nodes: copy the file and its includes to the peers with ssh.")
-@click.option("--yes", is_flag=True, help="Remove a service, server or VIP that has clients, or overwrite a peer's edit.")
+@click.option("--yes", is_flag=True, help="Remove a VIP, or a service or server with clients, or overwrite a peer's edit.")
 @click.option("--force", is_flag=True, help="Accept new errors in the file and failed trials, and overwrite a peer's edit.")
 @click.option("--rollback", is_flag=True, help="Roll back to the previous configuration.")
 @click.option("--serve-copy", type=int, hidden=True, is_eager=True, expose_value=False, callback=_serve_copy)
@@ -59,7 +59,7 @@ def reload(
 
     --verify and --all-nodes print the plan. They exit 0 if the change is in effect, 1 if it was refused or rolled back, and 7 if
     the result on some node is unknown or different. If the command is interrupted, the daemon completes the verification or, with
-    --copy, rolls back. Without a terminal, the removal of something that has clients requires --yes.
+    --copy, rolls back. Without a terminal, the removal of a VIP or of something with clients requires --yes.
     """
     if copy and not all_nodes:
         raise click.UsageError("--copy requires --all-nodes")

@@ -104,7 +104,7 @@ class _Command:
 
     def _next_request(self, report: schema.Verification) -> schema.ReloadProgress | schema.ReloadDecision:
         if report.awaits is Awaited.ANSWER:
-            removal = f"removes {'; '.join(report.removals)}, which has clients"
+            removal = f"removes {'; '.join(report.removals)}, which may have clients"
             is_confirmed = self._confirm(f"This {removal}. Continue?")
             return schema.ReloadDecision(report.change, "" if is_confirmed else f"the change {removal}; confirm that with --yes")
         if report.awaits is Awaited.INSTALLATION:

@@ -180,6 +180,7 @@ def _options(arguments: Arguments, file: str, config_id: str | None, loaded: Loa
         console=arguments.has("no-syslog"),
         echo=arguments.has("log-console"),
         ignored_errors=loaded.ignored_errors,
+        harmful_settings=loaded.harmful_settings,
         fatal_error=loaded.blocking,
         config_id=config_id,
         scope=_scope(arguments),

@@ -302,7 +302,9 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         if operator := shell_operator(command):
             message = f"'{operator}' is passed to the program as an argument: commands are not run by a shell"
             hint = """write "/bin/sh -c 'COMMAND'", or put the command in a script; if the argument is intended, quote it"""
-            self.diagnostics.add_likely_mistake(self.statement.position(1), message, hint, self.statement.keyword)
+            keyword = self.statement.keyword
+            is_check = keyword in ("script", "misc_path", "check_script")  # its exit status then says nothing about the service
+            self.diagnostics.add_likely_mistake(self.statement.position(1), message, hint, keyword, is_harmful=is_check)
         if names and not identity:
             message = f"'{' '.join(names)}' after the command is ignored, as in keepalived"
             self.warn(message, "write the command with its arguments in quotes", word=2)

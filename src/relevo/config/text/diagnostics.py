@@ -63,6 +63,8 @@ class Diagnostic(msgspec.Struct, frozen=True):
     hint: str = ""
     keyword: str = ""
     loss: Loss | None = None
+    is_harmful: bool = False
+    """Whether clients can suffer from the setting, so that the running daemon reports it as a problem."""
 
 
 MAX_DIAGNOSTICS: Final = 1000
@@ -115,6 +117,7 @@ class Diagnostics:
         *,
         public: bool = False,
         loss: Loss | None = None,
+        is_harmful: bool = False,
     ) -> None:
         """Record a diagnostic, masking its line's secrets unless it is ``public``; beyond ``MAX_DIAGNOSTICS`` only count it."""
         self.added += 1
@@ -131,17 +134,19 @@ class Diagnostics:
         self._recorded.add((position, message))
         line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
-        self.items.append(Diagnostic(severity, position, message, hint, keyword, loss))
+        self.items.append(Diagnostic(severity, position, message, hint, keyword, loss, is_harmful))
 
-    def add_likely_mistake(self, position: Position, message: str, hint: str, keyword: str) -> None:
+    def add_likely_mistake(self, position: Position, message: str, hint: str, keyword: str, *, is_harmful: bool) -> None:
         """Record a lint warning that needs the text, not only the model. It is withheld, because ``keepalived -t`` has none."""
         if len(self._likely_mistakes) < MAX_DIAGNOSTICS:
-            self._likely_mistakes[Diagnostic(Severity.WARNING, position, message, hint, keyword)] = None
+            self._likely_mistakes[Diagnostic(Severity.WARNING, position, message, hint, keyword, is_harmful=is_harmful)] = None
 
     def release_likely_mistakes(self) -> None:
         """Add the withheld lint warnings to the diagnostics."""
         for mistake in self._likely_mistakes:
-            self.add(mistake.severity, mistake.position, mistake.message, mistake.hint, mistake.keyword)
+            self.add(
+                mistake.severity, mistake.position, mistake.message, mistake.hint, mistake.keyword, is_harmful=mistake.is_harmful
+            )
         if self._likely_mistakes:
             self._likely_mistakes.clear()
             self.hide_secrets()

@@ -209,7 +209,7 @@ def _dropped_by_strict_mode(
         "at these VIPs"
     )
     hint = f"remove {keyword}, or add no_accept to the instance if the VIP is only a gateway address"
-    yield ModelDiagnostic(Severity.WARNING, message, hint, path)
+    yield ModelDiagnostic(Severity.WARNING, message, hint, path, is_harmful=True)
 
 
 def _checks_from_vips(instance: VrrpInstance, configuration: Configuration) -> Iterator[ModelDiagnostic]:
@@ -230,7 +230,8 @@ def _checks_from_vips(instance: VrrpInstance, configuration: Configuration) -> I
         if any(check.bind is None and ip_address(check.connect.address) in subnet for check in checks):
             message = f"on the master, health checks fail: their source is the VIP {vip.address}, {cause}"
             hint = "add preferred_lft 0 to that address"
-            yield ModelDiagnostic(Severity.WARNING, message, hint, ("vrrp_instance", instance.name), "vrrp_instance")
+            path = ("vrrp_instance", instance.name)
+            yield ModelDiagnostic(Severity.WARNING, message, hint, path, "vrrp_instance", is_harmful=True)
 
 
 def _unsupported_persistence_engines(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:

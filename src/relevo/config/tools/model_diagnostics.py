@@ -20,8 +20,10 @@ class ModelDiagnostic(msgspec.Struct, frozen=True):
     """Whether the message is known to contain no secret, so that it is not masked."""
     at_reload: bool = False
     """Whether a plan or a reload reports it although it is only a note."""
+    is_harmful: bool = False
 
     def add_to(self, diagnostics: Diagnostics, positions: PositionIndex, file: str) -> None:
         """Add the diagnostic at its position, or at the top of ``file`` if the path has none."""
         position = positions.of(*self.path) or Position(file, 1)
-        diagnostics.add(self.severity, position, self.message, self.hint, self.keyword or self.path[-1], public=self.public)
+        keyword = self.keyword or self.path[-1]
+        diagnostics.add(self.severity, position, self.message, self.hint, keyword, public=self.public, is_harmful=self.is_harmful)

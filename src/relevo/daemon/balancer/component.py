@@ -315,7 +315,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         """Run the path check for servers of a configuration that is not in use yet."""
         floating = new.virtual_addresses()
         targets = [PathTarget(key, server, is_active(key, self._local, floating)) for key, server in servers]
-        return await self._diagnostics.check_with_rate_limit(targets) if targets else []
+        return await self._diagnostics.check_with_rate_limit(targets, new) if targets else []
 
     def _record_reconciliation(self, error: str) -> None:
         if error and self.needed:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -15,8 +15,8 @@ from relevo.daemon.component import Daemon
 from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.firewall.conflicts import allow_for_source_nat, lacks_return_route
 from relevo.host.background_tasks import in_daemon_thread
-from relevo.model import ServiceKey
-from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
+from relevo.model import Configuration, ServiceKey
+from relevo.model.path_check import PathResult, PathStatus, PathTarget, direct_check_port, is_active
 from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServiceState
@@ -45,8 +45,8 @@ class Diagnostics:
         from relevo.probes.client_sample import sample_clients, services_carrying_data
 
         paths, samples, carrying_data = await asyncio.gather(
-            self._check(request.targets),
-            in_daemon_thread(partial(sample_clients, request.sampled)),
+            self._check(request.targets, self._daemon.configuration),
+            in_daemon_thread(partial(sample_clients, request.sampled, awaits_syn=request.awaits_syn)),
             in_daemon_thread(partial(services_carrying_data, request.sampled)),
         )
         if (
@@ -68,22 +68,24 @@ class Diagnostics:
             if not services or state.service.key in services
             for server in state.servers
         ]
-        results = await self.check_with_rate_limit(targets[:MAX_REQUESTED])
+        results = await self.check_with_rate_limit(targets[:MAX_REQUESTED], self._daemon.configuration)
         skipped = targets[MAX_REQUESTED:]
         return results + [
             PathResult(target.service, target.server.endpoint, PathStatus.NOT_VERIFIED, Reason(ReasonKind.TOO_MANY_PATHS))
             for target in skipped
         ]
 
-    async def check_with_rate_limit(self, targets: Sequence[PathTarget]) -> list[PathResult]:
+    async def check_with_rate_limit(self, targets: Sequence[PathTarget], declared: Configuration) -> list[PathResult]:
         async with self._requests:
             await asyncio.sleep(max(0.0, self._next_request_at - time.monotonic()))
             self._next_request_at = time.monotonic() + REQUEST_PAUSE_S
-            return await self._check(targets)
+            return await self._check(targets, declared)
 
-    async def _check(self, targets: Sequence[PathTarget]) -> list[PathResult]:
+    async def _check(self, targets: Sequence[PathTarget], declared: Configuration) -> list[PathResult]:
+        """``declared`` has the targets. It is not in use yet during a plan."""
         from relevo.probes.path_check import check_paths
 
+        targets = list(_with_declarations(targets, declared))
         configuration = self._daemon.configuration
         vips = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
         terminates = registry.capabilities(self._daemon.plane.name).terminates
@@ -91,3 +93,15 @@ class Diagnostics:
         if self._daemon.plane.name == PlaneName.IPVS and any(map(lacks_return_route, results)):
             results = await in_daemon_thread(partial(allow_for_source_nat, configuration, results))
         return list(map(self._daemon.find(FirewallMonitor).as_for_clients, targets, results))
+
+
+def _with_declarations(targets: Sequence[PathTarget], declared: Configuration) -> Iterator[PathTarget]:
+    """Add what the table of a data plane does not show."""
+    services = {key: service for service in declared.virtual_servers for key in service.keys}
+    ranges = {(key.protocol, key.endpoint.address): services[key] for key in services if key.last_port}
+    for target in targets:
+        key = target.service
+        service = services.get(key) or ranges.get((key.protocol, key.endpoint.address))
+        servers = service.real_servers if service else ()
+        ports = (direct_check_port(key, each) for each in servers if each.endpoint.address == target.server.endpoint.address)
+        yield replace(target, check_port=next(ports, 0), is_in_range=service is not None and key not in services)

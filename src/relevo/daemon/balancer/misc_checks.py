@@ -87,6 +87,10 @@ def _result_of_script(check: MiscCheck, response: CheckEnded) -> Result:
     return Result(Failure.SCRIPT_FAILED, response.reason)
 
 
+def result_of_command(check: MiscCheck, result: CommandResult) -> Result:
+    return _result_of_script(check, _response(0, result))
+
+
 class MiscCommands:
     """Runs the commands. ``send`` sends results to the balancer; ``report`` receives problems and log lines."""
 

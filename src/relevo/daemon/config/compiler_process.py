@@ -96,9 +96,10 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
             diagnostic.add_to(compiled.diagnostics, positions, job.file)
         loaded = _as_load_result(compiled, blocking)
         if job.check_host and not loaded.blocking:
-            first_mistake = add_diagnostics(compiled, positions, job.file, reader.inspect)
+            first_mistake, of_host = add_diagnostics(compiled, positions, job.file, reader.inspect)
             failures = _validation_failures(compiled.diagnostics.items[:first_mistake])
-            loaded = replace(loaded, failures=failures)
+            findings = tuple(failure.message for failure in _validation_failures(compiled.diagnostics.items[of_host]))
+            loaded = replace(loaded, failures=failures, host_findings=findings)
             empty_files = map(encodable, reader.empty_files())
             mistakes = (
                 *mistakes_of(compiled),
@@ -111,6 +112,7 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
         empty = [encodable(f"{path}: note: the included file is empty") for path in reader.empty_files()]
         diagnostics = (*sandbox_errors, *_log_lines(compiled), *empty)
         loaded = replace(loaded, diagnostics=diagnostics, rendered=(*sandbox_errors, *loaded.rendered, *empty))
+        loaded = replace(loaded, harmful_settings=_first_of([each for each in compiled.diagnostics if each.is_harmful]))
         if compiled.configuration.global_defs.reload.save_directory:
             loaded.texts.expanded.extend(compiled.expanded_text().split("\n"))
         loaded.texts.files.extend([SourceFile(decode_lossless(os.fsencode(job.file)), main.text), *reader.included_texts()])
@@ -183,10 +185,6 @@ def _as_load_result(compiled: Compiled, blocking: str) -> LoadResult:
     from relevo.daemon.config.compile_file import include_failed
 
     diagnostics = compiled.diagnostics.in_order()
-    errors = [
-        f"{diagnostic.position}: {diagnostic.message}" for diagnostic in diagnostics if diagnostic.severity is Severity.ERROR
-    ]
-    more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
     return LoadResult(
         configuration=compiled.configuration,
         rendered=tuple(encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics),
@@ -194,8 +192,13 @@ def _as_load_result(compiled: Compiled, blocking: str) -> LoadResult:
         include_failed=include_failed(compiled),
         status=exit_status(compiled.diagnostics),
         truncated=encodable(compiled.diagnostics.truncation_reason),
-        ignored_errors=encodable(f"{errors[0]}{more}" if errors else ""),
+        ignored_errors=_first_of([diagnostic for diagnostic in diagnostics if diagnostic.severity is Severity.ERROR]),
     )
+
+
+def _first_of(diagnostics: list[Diagnostic]) -> str:
+    more = f", and {len(diagnostics) - 1} more" if len(diagnostics) > 1 else ""
+    return encodable(f"{diagnostics[0].position}: {diagnostics[0].message}{more}") if diagnostics else ""
 
 
 def _validation_failures(diagnostics: list[Diagnostic]) -> tuple[ValidationFailure, ...]:

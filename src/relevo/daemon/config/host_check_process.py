@@ -12,24 +12,19 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from relevo.config import Compiled, PositionIndex, Severity
 from relevo.config.tools.lint import likely_mistakes
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
-from relevo.daemon.config.load_protocol import next_frame
+from relevo.daemon.config.load_protocol import HOST_NOT_CHECKED, next_frame
 from relevo.daemon.host_checks.list_references import KeywordPath, sync_path
 from relevo.model import Configuration
 from relevo.wire.ipc_framing import Deframer, decoder
 
-NOT_CHECKED: Final = ModelDiagnostic(
-    Severity.WARNING,
-    "could not check the files, scripts and interfaces that the configuration references: run relevo check",
-    "",
-    ("",),
-)
+NOT_CHECKED: Final = ModelDiagnostic(Severity.WARNING, HOST_NOT_CHECKED, "", ("",))
 
 
 class HostCheckRequest(msgspec.Struct, frozen=True):
@@ -46,24 +41,33 @@ class HostCheckResponse(msgspec.Struct, frozen=True):
     """The diagnostics that ``keepalived -t`` does not have."""
 
 
-def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> int:
-    """Add the host checks and then the likely mistakes to the diagnostics, and return the index at which the latter begin.
+class Added(NamedTuple):
+    """Indexes into the diagnostics."""
+
+    first_mistake: int
+    """The first diagnostic that ``keepalived -t`` does not have."""
+    of_host: slice
+
+
+def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> Added:
+    """Add the host checks and then the likely mistakes to the diagnostics.
 
     ``send_request`` returns no bytes if the inspector fails.
     """
-    model = compiled.configuration
+    model, first = compiled.configuration, len(compiled.diagnostics)
     try:
         body = send_request(msgspec.msgpack.encode(HostCheckRequest(model, sync_path(model, positions))))
     except UnicodeEncodeError:  # the caller rejects the file for this error
-        return len(compiled.diagnostics)
+        return Added(first, slice(0))
     response: HostCheckResponse = (
         decoder(HostCheckResponse)(body) if body else HostCheckResponse([NOT_CHECKED], model.global_defs.plane)
     )
     _add(response.diagnostics, compiled, positions, file)
     first_mistake = len(compiled.diagnostics)
     _add(response.mistakes, compiled, positions, file)
+    of_host = slice(first, len(compiled.diagnostics))
     add_likely_mistakes(compiled, positions, file, response.plane)
-    return first_mistake
+    return Added(first_mistake, of_host)
 
 
 def add_likely_mistakes(compiled: Compiled, positions: PositionIndex, file: str, plane: str) -> None:

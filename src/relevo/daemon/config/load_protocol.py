@@ -92,6 +92,9 @@ INCLUDED: Final = "include"
 """The path of an imaginary block, whose statements are the included files that have contents."""
 
 
+HOST_NOT_CHECKED: Final = "could not check the files, scripts and interfaces that the configuration references: run relevo check"
+
+
 class LoadResult(msgspec.Struct, frozen=True):
     configuration: Configuration = Configuration()
     diagnostics: tuple[str, ...] = ()  # one log line each; includes the host checks, which never block
@@ -99,9 +102,11 @@ class LoadResult(msgspec.Struct, frozen=True):
     blocking: str = ""  # why the file must not be used
     include_failed: bool = False  # whether a required file cannot be included
     failures: tuple[ValidationFailure, ...] = ()  # for reload_check_config; only with the host checks
+    host_findings: tuple[str, ...] = ()  # the messages of the warnings and errors of the host checks
     status: int = 0  # keepalived's exit status for these diagnostics
     truncated: str = ""  # why the file appears to be partially written
     ignored_errors: str = ""  # the errors that caused parts of the file to be ignored
+    harmful_settings: str = ""  # the valid settings from which clients can suffer
     mistakes: tuple[Mistake, ...] = ()  # only with the host checks
     outline: Outline = {}  # only with mistakes, or on request
     error: str = ""  # why there is no configuration at all

@@ -42,7 +42,8 @@ def select_startup(options: Options, configuration: Configuration, texts: Source
         cause = loaded.error or loaded.blocking
         if not cause:
             texts.clear()
-            return Startup(replace(options, ignored_errors=loaded.ignored_errors), loaded.configuration, loaded.texts, True)
+            options = replace(options, ignored_errors=loaded.ignored_errors, harmful_settings=loaded.harmful_settings)
+            return Startup(options, loaded.configuration, loaded.texts, True)
     note = f"{options.file} did not pass verification, but was loaded because the previous configuration is unusable: {cause}"
     return _with_file(replace(options, notes=(*options.notes, note)), configuration, texts)
 

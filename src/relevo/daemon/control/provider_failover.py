@@ -95,4 +95,5 @@ async def _has_arrived(daemon: Daemon, instance: VrrpInstance) -> bool:
     """Also true if no peer reports its attachments."""
     peers = (await daemon.snapshot()).balancer.directors[1:]
     reports = [peer.readiness.attached for peer in peers if peer.readiness and peer.readiness.attached is not None]
-    return not reports or any(instance.virtual_router_id in attached for attached in reports)
+    number = daemon.configuration.router_numbers().get(instance.name)
+    return not reports or any(number in attached for attached in reports)

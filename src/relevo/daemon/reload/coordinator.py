@@ -2,7 +2,7 @@
 
     1. poll all nodes                      an absent or busy node ends the command before any change
     2. plan on all nodes                   the planned configurations must agree
-    3. await the operator's answer         only without ``--yes``, if the change removes something that has clients
+    3. await the operator's answer         only without ``--yes``, if the change removes something that may have clients
     4. apply and verify, node by node      the backups first; a verified node continues to watch
     5. await the installation              only with ``--copy``, whose files have only been staged so far
     6. confirm on all nodes                or abort on all nodes, after any failure in steps 2 to 5
@@ -207,16 +207,22 @@ class Coordinator:
             self._end(VerificationResult.INCOMPLETE, f"the change is not confirmed on {causes}")
             return
         names = ", ".join(node.name for node in self._nodes)
-        done = f"verified on {names}"
+        caveats = list(self._caveats())
+        differences = list(self._remaining_differences())
+        done = f"in effect on {names}" if caveats or differences else f"verified on {names}"
         if self._is_rollback:
             changed = ", ".join(node.name for node in self._nodes if node.progress.changes)
             done = f"rolled back on {changed}" if changed else f"nothing to roll back on {names}"
-        removals = (f"removed {each}, which had clients" for each in self.report.removals)
-        caveats = (f"on {node.name}, {node.progress.reason}" for node in self._nodes if node.progress.reason)
-        differences = list(self._remaining_differences())
+        removals = (f"removed {each}, which may have had clients" for each in self.report.removals)
         self.report.nodes_differ = bool(differences)
         result = VerificationResult.INCOMPLETE if differences else VerificationResult.APPLIED
         self._end(result, "; ".join((done, *removals, *caveats, *differences)))
+
+    def _caveats(self) -> Iterator[str]:
+        """Describe why the change cannot be called verified."""
+        for reason in dict.fromkeys(node.progress.reason for node in self._nodes if node.progress.reason):
+            names = [node.name for node in self._nodes if node.progress.reason == reason]
+            yield reason if len(names) == len(self._nodes) else f"on {' and '.join(names)}, {reason}"
 
     def _remaining_differences(self) -> Iterator[str]:
         """Describe the differences that existed before. They do not prevent a change."""
@@ -258,10 +264,8 @@ class Coordinator:
             return
         is_hidden = self._is_rollback and progress.phase in _UNVERIFIED
         if progress.phase not in (None, node.progress.phase) and not is_hidden:
-            detail = _describe_plan(node, progress) if progress.phase is Phase.PLANNED else ""
-            if progress.reason != node.progress.reason:
-                detail = progress.reason
-            self.report.progress.append(escape_line(": ".join(filter(None, (node.name, progress.phase, detail)))))
+            lines = map(escape_line, _describe_progress(node, progress))
+            self.report.progress += [line for line in lines if line not in self.report.progress]  # a phase may recur
         node.progress, node.error, node.responded_at = progress, "", now()
 
     async def _execute(self, node: _Node, command: ReloadCommand) -> NodeProgress:
@@ -275,7 +279,8 @@ class Coordinator:
     def _command(self, action: ReloadAction) -> ReloadCommand:
         is_node_specific = action is ReloadAction.CONFIRM and self._is_node_specific()
         options = self._request.stage, self._request.force, self._is_rollback, is_node_specific
-        return ReloadCommand(self.report.change, action, self._by, *options)
+        is_on_all_nodes = self._all_nodes and all(node.may_have_applied for node in self._nodes)
+        return ReloadCommand(self.report.change, action, self._by, *options, is_on_all_nodes)
 
     def _is_node_specific(self) -> bool:
         """A node without changes then has nothing to roll back. After any other change, it had only been ahead of its peers."""
@@ -297,10 +302,19 @@ class Coordinator:
         self.report.result, self.report.reason = result, escape_line(reason)
 
 
-def _describe_plan(node: _Node, progress: NodeProgress) -> str:
-    """The command prints the whole plan of this node. A peer that has missed a change has another one."""
-    changes = pluralise(progress.changes, "change")
-    return f"{changes} in {progress.summary}" if node.address and progress.summary else changes
+def _describe_progress(node: _Node, progress: NodeProgress) -> Iterator[str]:
+    """The command prints the whole plan of this node. That of a peer differs if it is master, or has missed a change."""
+    if progress.phase is Phase.PLANNED:
+        blocks = f" in {progress.summary}" if node.address and progress.summary else ""
+        yield f"{node.name}: {progress.phase}: {pluralise(progress.changes, 'change')}{blocks}"
+        if node.address and progress.impact:
+            yield f"{node.name}: client impact: {progress.impact}"
+    elif progress.phase is Phase.VERIFIED and progress.reason:
+        yield f"{node.name}: in effect"  # the result gives the reason
+    elif progress.reason and progress.reason != node.progress.reason:
+        yield f"{node.name}: {progress.phase}: {progress.reason}"
+    else:
+        yield f"{node.name}: {progress.phase}"
 
 
 def _new_differences(ours: NodeProgress, theirs: NodeProgress) -> list[Section]:

@@ -28,6 +28,7 @@ from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.reload.planning import (
     busy_removals,
     changed_blocks,
+    client_impact,
     list_failures,
     other_procedure,
     read_usable,
@@ -38,6 +39,7 @@ from relevo.errors import ControlError, RelevoError
 from relevo.fsm.reporting import internal_error
 from relevo.fsm.tracebacks import describe_exception
 from relevo.model import Configuration
+from relevo.model.active_problem import Problem
 from relevo.model.cluster_commands import NodeProgress, Phase, ReloadAction, ReloadCommand
 from relevo.model.compared_settings import Section
 from relevo.model.reason import ReasonKind
@@ -46,8 +48,10 @@ from relevo.node.balancer.inputs import RunChangedChecks
 from relevo.node.cluster.section_digests import SectionDigests, configuration_digests
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind, EventState
-from relevo.reload.reload_phases import FINAL, Symbol, VerifiedReloadMachine
-from relevo.reload.verdict import PhaseResult, ReloadWatch, is_settling, receives_clients
+from relevo.observe.health import first_names, health_of
+from relevo.reload.new_problems import NewProblems
+from relevo.reload.reload_phases import FINAL, PhaseResult, Symbol, VerifiedReloadMachine
+from relevo.reload.verdict import ReloadWatch, is_settling, receives_clients
 from relevo.severity import Severity
 
 POLL_S: Final = 0.2
@@ -100,9 +104,11 @@ class _Change:
         self._plain_reloads = daemon.plain_reloads
         self._candidate = LoadResult()
         self._referenced: dict[str, str] = {}
-        self._changes_access = self._is_node_specific = False
+        self._changes_access = self._is_node_specific = self._is_on_all_nodes = False
+        self._known_problems: Sequence[Problem] = ()
         self._watch: ReloadWatch | None = None
-        self._accepted_failures = ""
+        self._has_failed_trials = False
+        self._caveats_of_plan: list[str] = []
         self._caveat = ""
         self._earlier_record: Unconfirmed | None = None
         self._recorded_texts: dict[str, str] = {}
@@ -112,6 +118,7 @@ class _Change:
 
     def execute(self, command: ReloadCommand) -> NodeProgress:
         self._is_node_specific = command.is_node_specific
+        self._is_on_all_nodes |= command.is_on_all_nodes
         machine, before = self._machine, self._machine.phase
         machine.renew_lease(now())
         self._detect_other_reload()
@@ -127,7 +134,7 @@ class _Change:
         if machine.phase in FINAL:
             self._finish()  # the result is stored before it is reported
         has_passed = machine.phase in (Phase.VERIFIED, Phase.CONFIRMED)
-        reasons = filter(None, (self._accepted_failures, self._caveat)) if has_passed else machine.reasons
+        reasons = filter(None, (*self._caveats_of_plan, self._caveat)) if has_passed else machine.reasons
         return replace(self._progress, phase=machine.phase, reason="; ".join(reasons))
 
     async def _run(self) -> None:
@@ -180,11 +187,15 @@ class _Change:
         new = candidate.configuration
         if procedure := await other_procedure(daemon, new, all_nodes=self._all_nodes):
             raise ControlError(procedure)
-        plan = await daemon.plan_candidate(candidate, {}, run_checks=True)
+        plan = await daemon.plan_candidate(candidate, {}, run_checks=True, run_scripts=True)
         snapshot = await daemon.snapshot(age_s=1.0)
         self._publish(plan, new, {}, snapshot)
-        if accepted := await require_passed_trials(daemon, new, plan, snapshot, force=self._command.force):
-            self._accepted_failures = f"--force has accepted that {accepted}"
+        if accepted := await require_passed_trials(daemon, candidate, plan, force=self._command.force):
+            self._has_failed_trials = True
+            self._caveats_of_plan.append(f"--force has accepted that {accepted}")
+        if plan.untried:
+            self._caveats_of_plan.append(f"Relevo could not try {first_names(plan.untried)}")
+        self._known_problems = health_of(snapshot, every_subject=True).problems  # before any node has changed
         self._changes_access = any(each.why.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences)
 
     def _publish(self, plan: ReloadPlan, new: Configuration, lists: Mapping[str, str], snapshot: Snapshot) -> None:
@@ -194,6 +205,8 @@ class _Change:
         removals = ", ".join(busy_removals(snapshot, self._daemon.configuration, new)) if is_active else ""
         summary = changed_blocks(plan)
         self._progress = NodeProgress(changes=len(plan.changes), is_active=is_active, summary=summary, busy_removals=removals)
+        if is_active:
+            self._progress = replace(self._progress, impact=client_impact(plan))
         if self._all_nodes:
             before = self._section_tags(self._daemon.configuration, self._daemon.find(DigestPublisher).access_digest)
             after = self._section_tags(new, access_digest(new, lists))
@@ -223,8 +236,9 @@ class _Change:
         _require_none(reloaded.problems)
         if balancer := existing_balancer(daemon):
             balancer.send(RunChangedChecks())
-        self._watch = ReloadWatch(before, previous, daemon.configuration, now(), changes_access=self._changes_access)
-        if self._accepted_failures:
+        problems = NewProblems(self._known_problems, before, force=self._command.force)
+        self._watch = ReloadWatch(before, previous, daemon.configuration, now(), problems, changes_access=self._changes_access)
+        if self._has_failed_trials:
             self._watch.accept_failed_trials()
 
     async def _observe(self) -> PhaseResult:
@@ -236,7 +250,7 @@ class _Change:
         snapshot = await self._daemon.snapshot()
         if self._detect_other_reload():  # the snapshot may be of another configuration
             return PhaseResult(Symbol.PENDING)
-        result = self._watch.judge(snapshot, now())
+        result = self._watch.judge(snapshot, now(), is_on_all_nodes=self._is_on_all_nodes)
         self._caveat = self._watch.caveat
         return result
 

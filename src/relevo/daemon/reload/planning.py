@@ -10,15 +10,18 @@ from typing import Final
 
 from relevo.api.schema import ReloadPlan
 from relevo.daemon.component import Daemon
-from relevo.daemon.config.load_protocol import LoadResult, Source
-from relevo.daemon.reload.script_trials import try_scripts
+from relevo.daemon.config.load_protocol import HOST_NOT_CHECKED, LoadResult, Source
+from relevo.daemon.config.validate_candidate import load_async
 from relevo.errors import ControlError
-from relevo.host.sockets.abort_socket import list_activity
 from relevo.model import Configuration, Endpoint, VirtualServer
 from relevo.model.compared_settings import Section
+from relevo.model.reload import Impact, format_step
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
+from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.backup_readiness import vips_of
 from relevo.reload.impact.rolling import advert_obstacle, channel_obstacle
-from relevo.reload.plan_text import MORE
+from relevo.reload.impact.routers import removed_vips
+from relevo.reload.plan_text import MORE, format_subjects
 
 FORCE_HINT: Final = "fix that, or accept it with --force"
 OUTAGE_HINT: Final = "if that is intended, use a plain reload"
@@ -48,11 +51,10 @@ async def other_procedure(daemon: Daemon, new: Configuration, *, all_nodes: bool
     return channel_obstacle(previous, new, daemon.rollback_store.changed_references(), nodes_share_keys=share_keys)
 
 
-async def require_passed_trials(daemon: Daemon, new: Configuration, plan: ReloadPlan, before: Snapshot, *, force: bool) -> str:
+async def require_passed_trials(daemon: Daemon, candidate: LoadResult, plan: ReloadPlan, *, force: bool) -> str:
     """Return the failed trials that ``force`` has accepted."""
-    scripts = await try_scripts(daemon.configuration, new, before)
-    trials = (plan.failed_trials, scripts.failing)
-    if failures := list_failures(plan.problems, _new_rejections(plan), scripts.unusable):
+    trials = (await _new_host_findings(daemon, candidate), plan.failed_trials)
+    if failures := list_failures(plan.problems, _new_rejections(plan)):
         raise ControlError(f"{failures}; {RETRY_HINT}")
     if plan.outages:
         raise ControlError(f"{list_failures(plan.outages, *trials)}; {OUTAGE_HINT}")
@@ -60,6 +62,14 @@ async def require_passed_trials(daemon: Daemon, new: Configuration, plan: Reload
     if failures and not force:
         raise ControlError(f"{failures}; {FORCE_HINT}")
     return failures
+
+
+async def _new_host_findings(daemon: Daemon, candidate: LoadResult) -> list[str]:
+    """Return the scripts, files, interfaces and addresses that this host lacks only for the new configuration."""
+    texts = daemon.rollback_store.current() if candidate.host_findings else None
+    running = LoadResult() if texts is None else await load_async(texts, daemon.options)
+    known = set(running.host_findings) - {HOST_NOT_CHECKED}
+    return [finding for finding in candidate.host_findings if finding not in known]
 
 
 def require_possible_rollback(plan: ReloadPlan) -> None:
@@ -77,6 +87,13 @@ def changed_blocks(plan: ReloadPlan) -> str:
     return ", ".join(dict.fromkeys(" ".join(change.path[:2]) for change in plan.changes))
 
 
+def client_impact(plan: ReloadPlan) -> str:
+    """Summarise how a plan affects clients, for the node on which the command runs."""
+    disruptions = [format_step(step) for step in plan.steps if step.breaks]
+    consequences = [f"{format_subjects(each)}: {each.why}" for each in plan.consequences if each.certainty is Impact.HAPPENS]
+    return list_failures(disruptions, consequences)
+
+
 def busy_removals(before: Snapshot, previous: Configuration, new: Configuration) -> Iterator[str]:
     """Yield the services, servers and VIPs with clients that a change removes. A service that moves into a group stays."""
     by_name = {service.name: service for service in new.virtual_servers}
@@ -87,9 +104,9 @@ def busy_removals(before: Snapshot, previous: Configuration, new: Configuration)
             yield from _removed_busy_servers(service, successor)
         elif _has_recent_clients(service):
             yield service.name
-    for address in sorted(previous.virtual_addresses() - new.virtual_addresses()):
-        if _has_local_clients(address):
-            yield f"the VIP {address}"
+    # The clients of a local UDP service, of short connections or of a gateway leave no trace, so any VIP may have some.
+    held = vips_of(instance for instance in before.vrrp.instances if instance.state == VrrpState.MASTER)
+    yield from (f"the VIP {address}" for address in removed_vips(previous, new) if address in held)
 
 
 def _removed_busy_servers(service: ServiceSnapshot, successor: VirtualServer) -> Iterator[str]:
@@ -101,14 +118,6 @@ def _removed_busy_servers(service: ServiceSnapshot, successor: VirtualServer) ->
             continue
         if server.active or (server.inactive and server.weight):  # the closed connections of a drained server do not count
             yield f"{endpoint} of {service.name}"
-
-
-def _has_local_clients(address: str) -> bool:
-    """Whether a program of this host has a TCP connection on the address. This is assumed if the kernel cannot list them."""
-    try:
-        return any(list_activity([address]))
-    except OSError:
-        return True
 
 
 def _has_recent_clients(service: ServiceSnapshot) -> bool:

@@ -22,6 +22,7 @@ from relevo.model import Configuration, VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.snapshot import InstanceSnapshot, VrrpSnapshot
 from relevo.model.vrrp_state import VrrpState
+from relevo.node.cluster.hello import pack_routers
 from relevo.node.cluster.hello_exchange import StepDownReasons
 from relevo.node.trackers import Trackers
 from relevo.node.vrrp.effects import InstanceChanged
@@ -35,7 +36,7 @@ _REPLACED: Final = (ReasonKind.MASTER_HIGHER, ReasonKind.RELEASED_TO, ReasonKind
 
 
 class _StepDown(NamedTuple):
-    router_id: int
+    number: int
     reason: Reason
     at: float
 
@@ -53,13 +54,15 @@ class FailoverReasons:
         self._exit_reason: Reason | None = None
         self._step_downs: dict[str, _StepDown] = {}  # the instances that have not been master since
         self._instances: dict[str, VrrpInstance] = {}
-        self._master_vrids: dict[str, int] = {}  # MASTER instances and their VRID at takeover, which a reload may change
+        self._numbers: dict[str, int] = {}  # by instance
+        self._master_numbers: dict[str, int] = {}  # MASTER instances and their number at takeover, which a reload may change
         self._reasons: dict[str, tuple[Reason, Reason]] = {}  # by instance: as the worker reported it, and as it is shown
         self._last_takeovers: dict[str, _Takeover] = {}  # by instance
         self._notify_pending = False
 
     def configure(self, configuration: Configuration) -> None:
         self._instances = {instance.name: instance for instance in configuration.vrrp_instances}
+        self._numbers = configuration.router_numbers()
 
     def recover(self, transitions: Iterable[Event], crash_reason: Reason | None) -> None:
         """Restore the takeovers that previous daemons recorded, and how the last daemon ended if it crashed."""
@@ -67,9 +70,7 @@ class FailoverReasons:
             if event.why and event.why.kind in TAKEOVERS:
                 self._last_takeovers[event.name] = _Takeover(event.at, event.why)
         if crash_reason is not None:  # time 0: the real time is unknown, but precedes any open takeover
-            self._step_downs |= {
-                name: _StepDown(one.virtual_router_id, crash_reason, 0.0) for name, one in self._instances.items()
-            }
+            self._step_downs |= {name: _StepDown(number, crash_reason, 0.0) for name, number in self._numbers.items()}
             self._send_notice()
 
     # -- this node steps down ----------------------------------------------------------------------------------
@@ -79,15 +80,15 @@ class FailoverReasons:
 
         Call this before the advert with priority 0 is sent, so that the new master's alert includes the name.
         """
-        for name in self._master_vrids.keys() & self._daemon.configuration.members_with(instance):
+        for name in self._master_numbers.keys() & self._daemon.configuration.members_with(instance):
             self._step_downs[name] = _StepDown(
-                self._master_vrids[name], Reason(ReasonKind.HANDED_OVER_BY, (requester,)), time.monotonic()
+                self._master_numbers[name], Reason(ReasonKind.HANDED_OVER_BY, (requester,)), time.monotonic()
             )
         self._send_notice()
 
     def cancel_failover(self) -> None:
         """Retract the notice of a planned failover in which no peer took over."""
-        for name in self._master_vrids:
+        for name in self._master_numbers:
             self._step_downs.pop(name, None)
         self._send_notice()
 
@@ -102,25 +103,25 @@ class FailoverReasons:
             asyncio.get_running_loop().call_soon(self._send_notice)
 
     def _send_notice(self) -> None:
-        """Send the most recent reasons to the peers, each with the VRIDs that it applies to."""
+        """Send the most recent reasons to the peers, each with the instances that it applies to."""
         self._notify_pending = False
         by_reason: dict[Reason, list[_StepDown]] = {}
         for step_down in sorted(self._step_downs.values(), key=lambda step_down: -step_down.at):
             by_reason.setdefault(step_down.reason, []).append(step_down)
-        left = [(bytes(sorted({one.router_id for one in group})), reason, group[0].at) for reason, group in by_reason.items()]
+        left = [(pack_routers([one.number for one in group]), reason, group[0].at) for reason, group in by_reason.items()]
         self._daemon.broadcast(StepDownReasons(tuple(left), self._exit_reason))
 
     def _step_down(self, change: InstanceChanged) -> Reason:
         """Record why an instance is not master, and return its reason with the requester added."""
         name, reason = change.name, change.reason
-        router_id = self._master_vrids.pop(name, None)
+        number = self._master_numbers.pop(name, None)
         if reason.kind == ReasonKind.HANDED_OVER and name in self._step_downs:
             return Reason(ReasonKind.HANDED_OVER_TO_BY, (*reason.values, *self._step_downs[name].reason.values))
         if change.state == EventState.STOP and self._exit_reason is not None:
             return self._exit_reason
-        if router_id is not None:
+        if number is not None:
             reason = self._with_check_result(name, reason)
-            self._step_downs[name] = _StepDown(router_id, _cause_for_peers(change.state, reason), time.monotonic())
+            self._step_downs[name] = _StepDown(number, _cause_for_peers(change.state, reason), time.monotonic())
             self._schedule_notice()
         return reason
 
@@ -137,11 +138,11 @@ class FailoverReasons:
         """Send the peers a master's failed check before they take over, or retract it after the service has recovered."""
         if self._daemon.stopping:  # a shutdown also stops the service, which is then not the cause
             return
-        for name, router_id in self._master_vrids.items():
+        for name, number in self._master_numbers.items():
             previous = self._step_downs.get(name)
             failure = self._service_failure(name)
             if failure and (previous is None or previous.reason.kind == FaultKind.SCRIPT_FAILED):
-                self._step_downs[name] = _StepDown(router_id, failure, time.monotonic())
+                self._step_downs[name] = _StepDown(number, failure, time.monotonic())
                 self._schedule_notice()
             elif not failure and previous is not None and previous.reason.kind == FaultKind.SCRIPT_FAILED:
                 del self._step_downs[name]
@@ -158,7 +159,7 @@ class FailoverReasons:
 
     def _take_over(self, change: InstanceChanged, instance: VrrpInstance) -> Reason:
         name, reason = change.name, change.reason
-        self._master_vrids[name] = instance.virtual_router_id
+        self._master_numbers[name] = self._numbers[name]
         if self._step_downs.pop(name, None):
             self._schedule_notice()
         if reason.kind in TAKEOVERS:

@@ -17,6 +17,7 @@ from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
 from relevo.model.server_states import ServiceStatus
 from relevo.model.service_names import title
 from relevo.model.snapshot import DirectorPeerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
+from relevo.model.vrrp import router_number
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.hello import MAX_MASTERS, MAX_NAME, truncate
 from relevo.node.cluster.local_service import local_service, state_of, takeover_obstacle
@@ -45,16 +46,20 @@ def readiness_of(snapshot: Snapshot) -> Readiness | None:
         restricted=tuple(map(_digest_of_title, snapshot.host.restricted[:MAX_UNSERVED])),
         service=local_service(snapshot),
         obstacle=takeover_obstacle(snapshot),
-        attached=_router_ids(snapshot, Attachment.ATTACHED, as_master=True) if snapshot.attachments else None,
-        no_provider=_router_ids(snapshot, Attachment.UNKNOWN, as_master=False),
+        attached=_router_numbers(snapshot, Attachment.ATTACHED, as_master=True) if snapshot.attachments else None,
+        no_provider=_router_numbers(snapshot, Attachment.UNKNOWN, as_master=False),
         open_ports=tuple(_digest_of_title(port.name) for port in snapshot.checked_ports if port.is_open),
         closed_ports=tuple(_digest_of_title(port.name) for port in snapshot.checked_ports if port.obstacle),
     )
 
 
-def _router_ids(snapshot: Snapshot, attachment: Attachment, *, as_master: bool) -> tuple[int, ...]:
+def _router_numbers(snapshot: Snapshot, attachment: Attachment, *, as_master: bool) -> tuple[int, ...]:
     instances = (each for each in snapshot.vrrp.instances if snapshot.attachments.get(each.name) == attachment)
-    return tuple(sorted({each.virtual_router_id for each in instances if (each.state == VrrpState.MASTER) is as_master}))
+    return tuple(sorted({_number_of(each) for each in instances if (each.state == VrrpState.MASTER) is as_master}))
+
+
+def _number_of(instance: InstanceSnapshot) -> int:
+    return router_number(instance.virtual_router_id, instance.ordinal)
 
 
 def obstacle(service: ServiceSnapshot, snapshot: Snapshot) -> Reason | None:
@@ -177,7 +182,7 @@ def failover_objection(snapshot: Snapshot, members: Sequence[InstanceSnapshot]) 
 
 
 def _without_provider(peers: Sequence[DirectorPeerSnapshot], member: InstanceSnapshot) -> Reason | None:
-    names = [peer.name for peer in peers if peer.readiness and member.virtual_router_id in peer.readiness.no_provider]
+    names = [peer.name for peer in peers if peer.readiness and _number_of(member) in peer.readiness.no_provider]
     return Reason(ReasonKind.PEER_LACKS_PROVIDER, (", ".join(names),)) if names and len(names) == len(peers) else None
 
 

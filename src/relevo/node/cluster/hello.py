@@ -5,6 +5,7 @@ A hello must fit in one Ethernet frame, so its texts and lists are limited. ``he
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -12,6 +13,7 @@ import msgspec
 from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
 from relevo.model.single_writer import WriterClaim
+from relevo.model.vrrp import VRID_COUNT, router_number
 
 PORT: Final = 8849
 """UDP port, next to the connection sync port."""
@@ -31,10 +33,22 @@ class StepDownReport(msgspec.Struct, frozen=True, array_like=True):
     """Why a node stepped down from some virtual routers. It has not been their master since."""
 
     routers: bytes
-    """Their VRIDs, one byte each."""
+    """The result of ``pack_routers``."""
     reason: Reason
     ago_s: float
     """An age instead of a timestamp, because the clocks of the nodes differ."""
+
+
+def pack_routers(numbers: Collection[int]) -> bytes:
+    """Encode values of ``router_number``: one byte for each VRID, and a zero byte before those of the next ordinal."""
+    return b"\0".join(
+        bytes(sorted(number % VRID_COUNT for number in set(numbers) if number // VRID_COUNT == ordinal))
+        for ordinal in range(max(numbers) // VRID_COUNT + 1)
+    )
+
+
+def unpack_routers(packed: bytes) -> set[int]:
+    return {router_number(vrid, ordinal) for ordinal, vrids in enumerate(packed.split(b"\0")) for vrid in vrids}
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):

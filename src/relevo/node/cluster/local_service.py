@@ -7,6 +7,7 @@ from typing import Final
 from relevo.fsm.check import Failure
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model import TrackerKind
+from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import Attachment, LocalService, LocalServiceState
 from relevo.model.reason import Reason, ReasonKind, join_reasons
 from relevo.model.snapshot import InstanceSnapshot, Snapshot, TrackerSnapshot
@@ -80,4 +81,5 @@ def takeover_obstacle(snapshot: Snapshot) -> str:
                 return truncate(f"{tracker.name} is down", MAX_REASON)
         if instance.state != VrrpState.MASTER and snapshot.attachments.get(instance.name) == Attachment.UNKNOWN:
             return truncate(f"{instance.name} cannot query its provider", MAX_REASON)
-    return ""
+    unserved = (str(problem) for problem in snapshot.raised_problems if problem.kind is Kind.CANNOT_SERVE)
+    return truncate(next(unserved, ""), MAX_REASON)

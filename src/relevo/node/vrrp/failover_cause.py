@@ -22,8 +22,9 @@ from msgspec.structs import replace
 
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.vrrp import router_number
 from relevo.model.vrrp_state import VrrpState
-from relevo.node.cluster.hello import MAX_NAME, Hello, truncate
+from relevo.node.cluster.hello import MAX_NAME, Hello, truncate, unpack_routers
 from relevo.node.cluster.peer_table import LOST_S, UNREACHABLE_S, Peer, PeerTable, sanitised
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
 from relevo.node.vrrp.router import Router
@@ -60,7 +61,7 @@ class _Unexplained(msgspec.Struct):
     """A takeover whose cause may still be found. ``peer_address`` is the source address of the master's hellos, if any."""
 
     reason: Reason
-    router_id: int
+    number: int
     at: float
     peer_address: str
 
@@ -73,7 +74,7 @@ class Takeovers:
         self._unexplained: dict[str, _Unexplained] = {}  # by instance
         self._last_cause: Reason | None = None  # that the last hello has supplied
 
-    def begin(self, instance: str, router_id: int, reason: Reason, silence_s: float, now: float) -> Reason:
+    def begin(self, instance: str, number: int, reason: Reason, silence_s: float, now: float) -> Reason:
         """Record that an instance became master; return its reason with the best cause known so far.
 
         ``silence_s`` is the time for which the previous master was silent; 0 unless it has timed out.
@@ -81,7 +82,7 @@ class Takeovers:
         self._unexplained.pop(instance, None)
         if reason.kind not in TAKEOVERS:
             return reason
-        takeover = _Unexplained(reason, router_id, now, self._hello_source_of(instance, master_of(reason), now - silence_s))
+        takeover = _Unexplained(reason, number, now, self._hello_source_of(instance, master_of(reason), now - silence_s))
         peer = self._peers.get(takeover.peer_address) or Peer()
         cause = _reported_cause(peer.hello, peer.since, takeover) if peer.hello else None
         if reason.kind == ReasonKind.MASTER_LOWER:
@@ -140,7 +141,8 @@ class Takeovers:
             case InstanceChanged(name=name, state=VrrpState.MASTER, reason=reason):
                 router = routers[name]
                 silence_s = router.machine.silence_s if reason.kind == ReasonKind.MASTER_TIMED_OUT else 0.0
-                yield replace(event, reason=self.begin(name, router.instance.virtual_router_id, reason, silence_s, now))
+                number = router_number(router.instance.virtual_router_id, router.ordinal)
+                yield replace(event, reason=self.begin(name, number, reason, silence_s, now))
             case HostProbed(address=address, replies=replies):
                 yield from self.add_evidence(address, ReasonKind.HOST_UP if replies else ReasonKind.HOST_DOWN, now)
             case PeerChanged(address=address, reason=Reason(kind=kind)) if kind in _BY_ICMP:
@@ -174,7 +176,7 @@ def _explain_preemption(reason: Reason, reported: Reason | None) -> Reason:
 def _reported_cause(hello: Hello, received_at: float, takeover: _Unexplained) -> Reason | None:
     """Return the step-down reason that a peer reports for this instance. Events after the takeover are ignored."""
     for departure in hello.departures:
-        if takeover.router_id in departure.routers and received_at - departure.ago_s <= takeover.at + LATE_S:
+        if takeover.number in unpack_routers(departure.routers) and received_at - departure.ago_s <= takeover.at + LATE_S:
             return sanitised(departure.reason)
     # An exiting daemon sends priority 0 immediately, so its exit explains a step-down at that time, but not a timeout.
     is_near = takeover.reason.kind == ReasonKind.MASTER_STEPPED_DOWN and abs(received_at - takeover.at) <= LOST_S

@@ -90,6 +90,7 @@ class Router:
 
     def __init__(self, instance: VrrpInstance, *, grouped: bool, utc: Callable[[], float]) -> None:
         self.instance = instance
+        self.ordinal = 0  # among the instances with its VRID
         self.machine = VrrpMachine(instance, "", grouped=grouped)
         self.adverts = AdvertCodec(self.machine, utc)
         self.address_failures = AddressFailures()

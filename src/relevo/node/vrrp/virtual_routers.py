@@ -31,6 +31,7 @@ from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import changes
 from relevo.model.subject import Subject, SubjectKind
+from relevo.model.vrrp import ordinals
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.effects import (
@@ -308,6 +309,8 @@ class VirtualRouters:
         return False
 
     def _index_by_router_id(self, configuration: Configuration) -> None:
+        for name, ordinal in ordinals(configuration.vrrp_instances).items():
+            self._context.routers[name].ordinal = ordinal
         names = defaultdict(list)
         for instance in configuration.vrrp_instances:
             names[instance.virtual_router_id].append(instance.name)

@@ -20,12 +20,15 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact, Step, StepAction, changed_fields
 from relevo.reload.impact import checks
 from relevo.reload.impact.change import Change, ReloadContext, Rule, unknown_impact
+from relevo.reload.impact.routers import removed_vips
 from relevo.reload.impact.rules import FILE_RULES, RULES, rule_for
 
 
 def settings_impact(context: ReloadContext) -> Iterator[Consequence]:
     for rule, change in _changes(context.previous, context.new, "", ()):
         yield from rule(change, context)
+    if vips := removed_vips(context.previous, context.new):  # also on a backup, where no operation shows it
+        yield Consequence(Impact.HAPPENS, tuple(vips), Reason(ReasonKind.VIPS_REMOVED))
 
 
 def file_impact(purpose: str, path: str, context: ReloadContext) -> Iterable[Consequence]:

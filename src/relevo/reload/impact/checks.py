@@ -10,7 +10,7 @@ The configuration does not show whether a server will pass a new check, so the c
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from relevo.fsm.check import Failure, Result
@@ -28,6 +28,12 @@ class ChangedCheck(NamedTuple):
     service: VirtualServer
     server: RealServer
     check: Check
+
+
+def uses_changed_file(check: Check, *, other_tls: bool, paths: Collection[str] = ()) -> bool:
+    if other_tls and isinstance(check, TlsCheck) and check.tls:
+        return True
+    return any(secret.file in paths for secret in check.secrets)
 
 
 def changed_checks(
@@ -48,8 +54,7 @@ def changed_checks(
                 check
                 for check in server.checks
                 if check not in previous_checks.get((service.name, server.endpoint), ())
-                or (other_tls and isinstance(check, TlsCheck) and check.tls)
-                or any(secret.file in changed_files for secret in check.secrets)
+                or uses_changed_file(check, other_tls=other_tls, paths=changed_files)
             ]
             if checks and server.backup_block is not None:
                 checks = list(server.checks)
@@ -57,10 +62,13 @@ def changed_checks(
     return changed
 
 
-def select_trials(changed: list[ChangedCheck]) -> tuple[ProbeCheck, ...]:
-    """Return the checks to run. Scripts are excluded, because a dry run must not execute anything on this node."""
-    harmless = (check for _, _, check in changed if isinstance(check, ProbeCheck))
-    return tuple(dict.fromkeys(harmless))[:MAX_TRIALS]  # services that share a server may have the same check
+def select_trials(checks: Iterable[Check]) -> tuple[ProbeCheck, ...]:
+    probes = (check for check in checks if isinstance(check, ProbeCheck))
+    return tuple(dict.fromkeys(probes))[:MAX_TRIALS]  # services that share a server may have the same check
+
+
+def select_scripts(checks: Iterable[Check]) -> tuple[MiscCheck, ...]:
+    return tuple(dict.fromkeys(check for check in checks if isinstance(check, MiscCheck)))[:MAX_TRIALS]
 
 
 def trial_impact(

@@ -41,8 +41,10 @@ def channel_obstacle(
 
 
 def _is_same_router(before: VrrpInstance, after: VrrpInstance) -> bool:
-    """A renamed instance is recognised by its VIPs."""
-    return before.name == after.name or (bool(before.addresses) and before.addresses == after.addresses)
+    """An instance whose identity changes is recognised by its name or its VIPs."""
+    if before.identity == after.identity or before.name == after.name:
+        return True
+    return bool(before.addresses) and before.addresses == after.addresses
 
 
 def _incompatible_keyword(before: VrrpInstance, after: VrrpInstance) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relevo.model import VrrpInstance
+from relevo.model import Configuration, VrrpInstance
 from relevo.model.plane_name import PlaneName
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact
@@ -29,8 +29,26 @@ def added_or_removed(change: Change, _: ReloadContext) -> list[Consequence]:
 
 
 def tracked(change: Change, context: ReloadContext) -> list[Consequence]:
-    """Assess a change to trackers, which have no result before the reload."""
+    """Assess a change to trackers. ``trackers`` adds the results of their trials."""
     return change.impact(Impact.NOT_KNOWN, ReasonKind.TRACKER_DECIDES, _connections(context))
+
+
+def tracking(change: Change, context: ReloadContext) -> list[Consequence]:
+    """Assess tracking lines or tracked files. Only a failure would show whether a removed or changed one has a successor."""
+    failures = tuple(f"a failure of '{each.name}'" for each in change.before if each not in change.after)
+    unnoticed = [Consequence(Impact.NOT_KNOWN, failures, Reason(ReasonKind.FAILURE_UNNOTICED))] if failures else []
+    return tracked(change, context) + unnoticed
+
+
+def removed_vips(previous: Configuration, new: Configuration) -> list[str]:
+    """Return the VIPs that a change removes, or that it closes with ``no_accept``, which spares virtual servers."""
+    served = {key.endpoint.address for service in new.virtual_servers for key in service.keys}
+    closed = _accepting_vips(previous) - _accepting_vips(new) - served
+    return sorted(closed | (previous.virtual_addresses() - new.virtual_addresses()))
+
+
+def _accepting_vips(configuration: Configuration) -> set[str]:
+    return {vip.address for instance in configuration.vrrp_instances if instance.accept for vip in instance.all_addresses}
 
 
 def election(change: Change, context: ReloadContext) -> list[Consequence]:

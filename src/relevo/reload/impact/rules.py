@@ -31,6 +31,7 @@ access: Final = always(Impact.NOT_KNOWN, ReasonKind.CHANGES_ACCESS)
 web: Final = always(Impact.HARMLESS, ReasonKind.WEB_RESTARTS)
 synchronisation: Final = always(Impact.NOT_KNOWN, ReasonKind.SYNC_MUST_AGREE)
 directors: Final = always(Impact.NOT_KNOWN, ReasonKind.DIRECTORS_MUST_AGREE)
+keys: Final = always(Impact.NOT_KNOWN, ReasonKind.KEYS_MUST_AGREE)
 
 
 def _all(rule: Rule, fields: str) -> dict[str, Rule]:
@@ -63,7 +64,8 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(no_impact, "router_id no_email_faults no_checker_emails log_unknown_vrids connection_log"),
         **_all(no_impact, "enable_dbus dbus_service_name dbus_no_interface_name"),
         **_all(script, "script_user script_group script_timeout_s script_timeout_action enable_script_security"),
-        **_all(directors, "fence_timeout_s secondary_key_file"),
+        "fence_timeout_s": directors,
+        "secondary_key_file": keys,
         **_all(access, "deny_file allow_file"),
         "lvs_sync_daemon": synchronisation,
     },
@@ -71,7 +73,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     ConnectionLog: _all(no_impact, "destination format"),
     DumpFiles: _all(no_impact, "state stats json json_version use_instance"),
     ReloadSettings: _all(no_impact, "time_file repeat marker"),
-    Directors: _all(directors, " ".join(setting.fields for setting in DIRECTORS_SETTINGS)),
+    Directors: _all(directors, " ".join(setting.fields for setting in DIRECTORS_SETTINGS)) | {"key_file": keys},
     Web: _all(web, "listen sockets certificate key read_token write_token host_names keepalived_metrics"),
     # -- VRRP
     VrrpInstance: {
@@ -81,12 +83,13 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(always(Impact.NOT_KNOWN, ReasonKind.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
         **_all(no_impact, "tolerates_silence has_keyed_sync"),
         "advert_interval_s": routers.interval,
-        **_all(routers.tracked, "tracked preempt_failing_master"),
+        "tracked": routers.tracking,
+        "preempt_failing_master": routers.tracked,
     },
     Authentication: _must_agree(Authentication),
     VrrpNotify: {},
     SyncGroup: {"smtp_alert": no_impact},
-    Trackers: _all(routers.tracked, "scripts files processes"),
+    Trackers: _all(routers.tracked, "scripts processes") | {"files": routers.tracking},
     # -- services
     VirtualServer: {
         "real_servers": services.server_added_or_removed,
@@ -119,8 +122,8 @@ FILE_RULES: Final[dict[str, Rule]] = {
     "access": access,
     "auth_hmac": routers.must_match("auth_hmac"),
     "lvs_sync_key": synchronisation,
-    "directors_key": directors,
-    "secondary_key": directors,
+    "directors_key": keys,
+    "secondary_key": keys,
 }
 """Rules for changed content of a file that the configuration refers to, by the file's purpose."""
 

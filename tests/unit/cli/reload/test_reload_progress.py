@@ -62,7 +62,7 @@ def test_plan_is_printed_once_and_only_the_result_goes_to_standard_output(run):
     assert requests[1:] == [schema.ReloadProgress(1, omits_plan=True)] * 2
 
 
-DECLINED = "the change removes shop on lb1, which has clients; confirm that with --yes"
+DECLINED = "the change removes shop on lb1, which may have clients; confirm that with --yes"
 
 
 @pytest.mark.parametrize(("answer", "refusal"), [("y\n", ""), ("\n", DECLINED), ("", DECLINED), (None, DECLINED)])

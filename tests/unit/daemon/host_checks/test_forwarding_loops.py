@@ -7,8 +7,8 @@ from click.testing import CliRunner
 
 from relevo.cli.check import check
 from relevo.config import Severity, compile_text
-from relevo.daemon.host_checks.check_forwarding_loops import check_forwarding_loops
 from relevo.daemon.host_checks.check_host import HostChecks
+from relevo.daemon.host_checks.forwarding_loops import forwarding_loops
 from tests.conftest import program, shell
 
 PEER_MAC = "02:00:00:00:00:02"
@@ -33,7 +33,10 @@ def text_of(key="10.0.0.9 80", servers=("10.0.0.1", "10.0.0.2"), service="lb_kin
 
 
 def severities(plane="ipvs", **file):
-    return [each.severity for each in check_forwarding_loops(compile_text(text_of(**file), "f").configuration, plane)]
+    return [
+        Severity.NOTE if each.doubt else Severity.ERROR
+        for each in forwarding_loops(compile_text(text_of(**file), "f").configuration, plane)
+    ]
 
 
 @pytest.mark.parametrize(

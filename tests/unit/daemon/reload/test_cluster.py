@@ -23,6 +23,7 @@ from relevo.model.cluster_commands import NodeProgress, Outcome, PeerOutcome, Ph
 from relevo.model.compared_settings import Section
 from relevo.model.config_diff import Difference
 from relevo.model.configuration import Directors
+from relevo.model.reload import Step, StepAction
 from relevo.node.cluster import cluster_command, hello
 from tests.unit.observe.snapshots import DOWN, PEER, node, router, server, service
 from tests.unit.reload.reloads import edited
@@ -86,7 +87,7 @@ class Node:
         self.source, self.is_forced = source, force
         return self.candidate
 
-    async def plan_candidate(self, *_, run_checks):
+    async def plan_candidate(self, *_, run_checks, run_scripts=False):
         self.has_run_checks = run_checks
         return self.plan
 
@@ -241,7 +242,7 @@ async def test_existing_difference_and_existing_errors_prevent_no_change_but_the
     b.configuration = OLD
     b.candidate = LoadResult(OLD, ignored_errors="typo")
     a.configuration = NEW
-    assert await a.reload() == "Incomplete: verified on a, b, c; a and b still differ in global_defs"
+    assert await a.reload() == "Incomplete: in effect on a, b, c; a and b still differ in global_defs"
 
 
 @on_virtual_clock
@@ -309,7 +310,28 @@ async def test_result_names_a_service_that_is_no_longer_measured():
     a, b, _ = cluster()
     with_clients(a, {OLD: 9, NEW: None})
     caveat = "on a, the success of the clients of [192.0.2.80]:tcp:80 is no longer measured"
-    assert await b.reload() == f"Applied: verified on b, a, c; {caveat}"
+    assert await b.reload() == f"Applied: in effect on b, a, c; {caveat}"
+
+
+@on_virtual_clock
+async def test_untried_change_is_applied_and_named_but_never_called_verified():
+    a, b, _ = cluster()
+    a.plan = b.plan = schema.ReloadPlan(untried=["V notify master"])
+    assert await a.reload() == "Applied: in effect on a, b, c; on a and b, Relevo could not try V notify master"
+    assert [line for line in a.leader.report.progress if line.endswith(("verified", "in effect"))] == [
+        "b: in effect",
+        "c: verified",
+        "a: in effect",
+    ]
+
+
+@on_virtual_clock
+async def test_command_on_a_backup_shows_the_impact_on_the_master():
+    a, b, c = cluster()
+    a.plan = c.plan = schema.ReloadPlan(steps=[Step(StepAction.REMOVE_ADDRESS, "192.0.2.9", breaks="its connections end")])
+    await b.reload()
+    impacts = [line for line in b.leader.report.progress if "impact" in line]
+    assert impacts == ["a: client impact: remove address 192.0.2.9 (its connections end)"]
 
 
 @on_virtual_clock
@@ -317,7 +339,7 @@ async def test_force_accepts_a_failed_trial_but_no_outage():
     a, _, c = cluster()
     c.plan = schema.ReloadPlan(failed_trials=["x fails"])
     assert await a.reload() == "Refused: c: x fails; fix that, or accept it with --force"
-    assert await a.reload(force=True) == "Applied: verified on a, b, c; on c, --force has accepted that x fails"
+    assert await a.reload(force=True) == "Applied: in effect on a, b, c; on c, --force has accepted that x fails"
     assert c.is_forced
     c.plan = schema.ReloadPlan(outages=["y stops"])
     assert await a.reload(force=True) == "Refused: c: y stops; if that is intended, use a plain reload"
@@ -325,7 +347,7 @@ async def test_force_accepts_a_failed_trial_but_no_outage():
 
 @pytest.mark.parametrize(
     ("refusal", "result"),
-    [("", "Applied: verified on b, a, c; removed [192.0.2.80]:tcp:80 on a, which had clients"), ("no", "Refused: no")],
+    [("", "Applied: verified on b, a, c; removed [192.0.2.80]:tcp:80 on a, which may have had clients"), ("no", "Refused: no")],
 )
 @on_virtual_clock
 async def test_nothing_is_applied_before_the_answer_about_a_service_with_clients(refusal, result):

@@ -20,15 +20,19 @@ def is_rejected(daemon):
     return Kind.VERIFICATION_FAILED in [problem.kind for problem in daemon.request(schema.Status()).raised_problems]
 
 
-def test_failing_script_is_rolled_back_and_not_loaded_by_a_restart(tmp_path, served_port, monkeypatch):
+def test_failing_script_is_refused_or_rolled_back_and_not_loaded_by_a_restart(tmp_path, served_port, monkeypatch):
     monkeypatch.setattr(verdict, "ACTIVE_WATCH_S", 0.0)
     for module in reload_progress, coordinator, participant:
         monkeypatch.setattr(module, "POLL_S", 0.05)
     monkeypatch.setattr(HostChecks, "run_in_daemon", lambda _: (tmp_path / f"host-checks-{os.getpid()}").touch())
     good = service(served_port, FIRST, check="")
-    bad = service(served_port, FIRST, check="MISC_CHECK {\nmisc_path /bin/false\nwarmup 3000\n}")
+    passes_once = f"/bin/mkdir {tmp_path}/tried"
+    bad = service(served_port, FIRST, check=f'MISC_CHECK {{\nmisc_path "{passes_once}"\nwarmup 3000\n}}')
     with RunningDaemon(tmp_path, good) as daemon:
         daemon.wait_for(lambda snapshot: servers(snapshot)[FIRST])
+        daemon.file.write_text(bad.replace(passes_once, "/bin/false"))
+        refused = daemon.request(schema.VerifiedReload(wait=True))
+        assert (refused.result, "fails MISC_CHECK" in refused.reason) == ("refused", True)
         daemon.file.write_text(bad)
         status, out, err = daemon.relevo("reload", "--verify")
         assert status == 1, out
@@ -37,7 +41,7 @@ def test_failing_script_is_rolled_back_and_not_loaded_by_a_restart(tmp_path, ser
         assert err.count("planned: 1 change") == 1
         assert is_rejected(daemon)
         assert serves(served_port) == {FIRST}
-        assert len(list(tmp_path.glob("host-checks-*"))) == 1, "the rollback does not wait for the host checks"
+        assert len(list(tmp_path.glob("host-checks-*"))) == 2, "the rollback does not wait for the host checks"
     with RunningDaemon(tmp_path, bad) as daemon:
         snapshot = daemon.wait_for(lambda snapshot: servers(snapshot)[FIRST])
         assert (snapshot.balancer.checks, is_rejected(daemon)) == ([], True)

@@ -1,16 +1,12 @@
 """Which removals a verified reload asks about."""
 
-import socket
-
 import pytest
 from msgspec.structs import replace
 
-from relevo.config import compile_text
 from relevo.daemon.reload.planning import busy_removals
 from relevo.model.snapshot import TrafficRates
-from tests.unit.in_process_daemon import VIRTUAL, instance
-from tests.unit.observe.snapshots import node, server, service
-from tests.unit.reload.reloads import OLD
+from tests.unit.observe.snapshots import node, router, server, service
+from tests.unit.reload.reloads import OLD, edited
 
 WITHOUT_SERVICES = replace(OLD, virtual_servers=())
 NO_TRAFFIC = TrafficRates(connections=0)
@@ -53,11 +49,16 @@ def test_removed_server_is_named_only_if_it_has_clients(state, is_named):
     assert removals(node(busy), OLD) == [f"{busy.servers[1].address}:80 of {busy.name}"] * is_named
 
 
-@pytest.mark.usefixtures("lone_host")
-def test_removed_vip_is_named_only_if_a_local_program_has_clients():
-    with_vip = compile_text(instance(9000), "file").configuration
-    with socket.create_server((VIRTUAL, 0)) as listener:
-        assert removals(node(), WITHOUT_SERVICES, with_vip) == []
-        with socket.create_connection(listener.getsockname()), listener.accept()[0]:
-            assert removals(node(), WITHOUT_SERVICES, with_vip) == [f"the VIP {VIRTUAL}"]
-            assert removals(node(), with_vip, with_vip) == []
+@pytest.mark.parametrize(
+    ("old", "new", "state", "is_named"),
+    [
+        ("80/24", "88/24", "MASTER", True),
+        ("_id 51", "_id 51\nno_accept", "MASTER", False),
+        ("} }\nvirtual_server 192.0.2.80", "} \n no_accept }\nvirtual_server 192.0.2.81", "MASTER", True),
+        ("80/24", "88/24", "BACKUP", False),
+        ("80/24", "80/24 \n 192.0.2.88/24", "MASTER", False),
+    ],
+)
+def test_vip_that_the_node_holds_is_named_whether_or_not_clients_are_seen(old, new, state, is_named):
+    snapshot = node(**router(state=state, addresses=("192.0.2.80/24",)))
+    assert removals(snapshot, edited(old, new)) == ["the VIP 192.0.2.80"] * is_named

@@ -24,13 +24,14 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from relevo.model.path_check import PathResult
+from relevo.model.path_check import ClientSample, PathResult
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import ReasonKind
 from relevo.model.service_table import Handshakes
 from relevo.node.balancer.clients.history import Interval
-from relevo.node.balancer.clients.outage_rule import Evidence, Failures, Findings, Outage, judge
+from relevo.node.balancer.clients.outage_rule import MIN_FAILURES, Evidence, Failures, Findings, Outage, judge
 
 REPEAT_S: Final = 8.0
 """Minimum time between two diagnoses of the same failures, because clients can cause a suspicion at any time."""
@@ -136,10 +137,11 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
         evidence, history = self.evidence, self.evidence.history
         latest = history.latest
         evidence.has_fallen = latest.completed_per_s < (1 - SUSPECT_SHARE) * evidence.usual_per_s
-        is_idle = not (latest.attempts or latest.completed or evidence.usual_per_s)
+        counted = self._with_waiting_client(latest)
+        is_idle = not (counted.attempts or latest.completed or evidence.usual_per_s)
         if is_idle and not (evidence.failures or evidence.findings or findings):  # the usual case on a backup
             return
-        self._count_failures(latest)
+        self._count_failures(counted)
         if latest.serves_clients:
             evidence.ban_may_stop_all = False
         if findings is not None:
@@ -164,7 +166,7 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
     def _is_suspicious(self, discarded: int) -> bool:
         """Whether failures have just begun, or the successes have fallen and fewer clients may not be the reason."""
         failures, history = self.evidence.failures, self.evidence.history
-        if failures is not None and failures.intervals == 1 and failures.latest is history.latest:
+        if failures is not None and failures.intervals == 1 and failures.latest.ended_at == history.latest.ended_at:
             return True
         if not self.evidence.has_fallen:
             return False
@@ -174,6 +176,17 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
     def _may_lose_clients(self, discarded: int) -> bool:
         """Whether the packets that the host has discarded could be a suspicious share of the attempts."""
         return discarded > SUSPECT_SHARE * (discarded + self.evidence.history.latest.completed)
+
+    def _with_waiting_client(self, new: Interval) -> Interval:
+        """A lone client's last attempt may have failed after many successes. It makes no other while it waits."""
+        evidence = self.evidence
+        if new.attempts or new.serves_clients or evidence.failures is not None or evidence.is_udp:
+            return new
+        previous = evidence.history.intervals[-2:][0]
+        if previous.failed != 1:
+            return new
+        answered = Handshakes(succeeded=int(previous.handshakes.succeeded > previous.completed))
+        return new._replace(attempts=1, forwarded=min(1, previous.unanswered), handshakes=answered)
 
     def _count_failures(self, new: Interval) -> None:
         evidence = self.evidence
@@ -200,6 +213,10 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
             self._path_check = self._path_check.followed_by(findings.paths, self.started_at, evidence.addresses)
         sample = findings.sample
         counted = sum(each.failed for each in evidence.history.intervals[-RETRANSMITTING:])
+        if sample is not None and self._has_only_retransmissions(sample):
+            counted = sample.connections
+            sample = replace(sample, are_failing=True, failing_addresses=sample.addresses)
+            findings = findings._replace(sample=sample)
         if sample is not None and sample.connections - latest.completed > 2 * counted:
             # These clients reach no server. The counted failures are those of others, such as a blocked client.
             findings = findings._replace(paths=(), uncounted_per_s=sample.connections / latest.seconds)
@@ -222,6 +239,11 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
         if sample is not None and sample.may_be_ban:
             self._note_ban()
         self._note_harmless_fault(findings)
+
+    def _has_only_retransmissions(self, sample: ClientSample) -> bool:
+        """The counters omit a retransmitted SYN. If they have had no attempt during the capture, its SYNs are from before."""
+        failures = self.evidence.failures
+        return failures is not None and failures.latest.ended_at <= self.started_at and 0 < sample.connections <= failures.total
 
     def _note_ban(self) -> None:
         """Only another client's success tells a ban from a mistake that stops the one client with which a site is tested."""
@@ -254,6 +276,12 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
         failures = self.evidence.failures
         has_new_failures = failures is not None and failures.latest.ended_at > self.started_at
         return self.state is State.SUSPECTED or has_new_failures or self.evidence.findings is not None
+
+    @property
+    def may_have_slow_client(self) -> bool:
+        """Whether too few attempts have failed for a problem so far. A long capture delays the other diagnoses."""
+        failures = self.evidence.failures
+        return failures is not None and failures.total < MIN_FAILURES and self.outage is None
 
     def is_due(self, now: float, discarded: int) -> bool:
         """Whether to start a diagnosis. Clients that the firewall drops appear only in the ``discarded`` packets."""

@@ -148,7 +148,8 @@ class ServiceHistory(msgspec.Struct, gc=False):
         if NEARLY_ALL * new.handshakes.succeeded - new.ended_without_data >= MIN_OTHER_CONNECTIONS:
             self.has_sent_data = True
         if not self.has_served:
-            self.has_served = new.serves_clients or _has_inherited_connections(state)
+            is_measured = state.counts_clients or state.is_translated  # with DR, an estimate counts every attempt as a success
+            self.has_served = (is_measured and new.serves_clients) or _has_inherited_connections(state)
 
     def invalidate_rates(self) -> None:
         if self.intervals:

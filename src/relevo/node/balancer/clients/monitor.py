@@ -22,12 +22,14 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.checks import AnyCheck, DnsCheck, HttpCheck, TrackerCheck, UdpCheck
 from relevo.model.extensions import Extension
-from relevo.model.path_check import PathTarget, is_active
+from relevo.model.path_check import PathTarget, direct_check_port, is_active
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason
 from relevo.model.service_table import ServiceState
 from relevo.model.subject import SubjectKind, owners
+from relevo.node.balancer.clients import direct_paths
 from relevo.node.balancer.clients.diagnosis import REPEAT_S, DiagnosisMachine
+from relevo.node.balancer.clients.direct_paths import DirectPaths
 from relevo.node.balancer.clients.history import MIN_INTERVAL_S, SHORT_INTERVAL_S, ClientHistory, HandshakeTotals, Successes
 from relevo.node.balancer.clients.outage_rule import Evidence, Findings, silent_server
 from relevo.node.balancer.clients.traffic_problems import FailingServer, failing_servers, refusal, with_path_faults
@@ -56,6 +58,7 @@ class _Service(msgspec.Struct, gc=False):
     """False for SCTP and one-way UDP."""
     refusal: Reason | None = None
     failing_servers: dict[Endpoint, FailingServer] = {}
+    direct_paths: DirectPaths | None = None
 
 
 class ClientMonitor:
@@ -146,6 +149,8 @@ class ClientMonitor:
         findings = Findings.of(history.state, self._result, reading) if self._result and key in self._running else None
         if service.shows_successes:
             service.machine.update(findings, self.history.discarded, may_diagnose=may_diagnose)
+        if findings is not None and service.direct_paths is not None and findings.paths:
+            service.direct_paths.receive(findings.paths)
         if pool is None:  # the service belongs to another program, or is about to be deleted
             service.refusal = None
             service.failing_servers = {}
@@ -241,12 +246,12 @@ class ClientMonitor:
         states = {key: self.history.services[key].state for key, machine in tcp.items() if machine.is_due(now, discarded)}
         due = [key for key, state in states.items() if self._expects_clients(state)]
         due = sorted(due, key=lambda key: (not tcp[key].needs_diagnosis, tcp[key].started_at))[:MAX_SERVICES]
-        if not due:
+        targets = list(self._direct_targets(measured, now))
+        if not due and not targets:
             return []
         if not all(tcp[key].needs_diagnosis for key in due):
             self._sampled_idle_at = now
             self._idle_pause_s = next_delay(self._idle_pause_s, MAX_IDLE_PAUSE_S, REPEAT_S)
-        targets: list[PathTarget] = []
         for key in due:
             pool = self._services.pool_of(key)
             assert pool is not None  # ``_expects_clients`` has omitted the others
@@ -254,9 +259,27 @@ class ClientMonitor:
                 # The servers with the most unfinished connections are those to which the failing clients were sent.
                 servers = sorted(states[key].servers, key=lambda server: -(server.half_open or server.inactive))
                 targets += [PathTarget(key, server.server) for server in servers if server.server.weight][:MAX_SERVERS]
-        self._running = set(due)
+        self._running = {*due, *(target.service for target in targets)}
         self._started_at = now
-        return [StartDiagnosis(tuple(targets), tuple(key for key in due if key.endpoint.port and not key.last_port))]
+        sampled = tuple(key for key in due if key.endpoint.port and not key.last_port)
+        return [StartDiagnosis(tuple(targets), sampled, awaits_syn=any(tcp[key].may_have_slow_client for key in sampled))]
+
+    def _direct_targets(self, measured: Sequence[ServiceKey], now: float) -> Iterator[PathTarget]:
+        """Start the regular path checks that are due, for the services without a TCP port."""
+        started = 0
+        for key in (key for key in measured if key.protocol is not Protocol.TCP or not key.endpoint.port):
+            service, history, pool = self._judged[key], self.history.services[key], self._services.pool_of(key)
+            paths = service.direct_paths or DirectPaths()
+            if pool is None or started == MAX_SERVICES or not paths.is_due(history.latest, now):
+                continue
+            checked = {each.endpoint.address for each in pool.service.real_servers if direct_check_port(key, each)}
+            servers = [each.server for each in history.state.servers if each.server.weight]
+            servers = [server for server in servers if server.endpoint.address in checked][: direct_paths.MAX_SERVERS]
+            service.direct_paths = paths if servers and self._is_active(key) and not self._awaits_scripts(key) else None
+            if service.direct_paths is not None:
+                started += 1
+                paths.started_at = now
+                yield from (PathTarget(key, server) for server in servers)
 
     def _report(self, table: Sequence[ServiceState]) -> list[Effect]:
         """Raise the problems that are new or have changed, and clear those that have ended."""
@@ -283,6 +306,8 @@ class ClientMonitor:
             outage = silent
         if service.shows_successes and outage is not None and self._expects_clients(state):
             yield _service_problem(Kind.CLIENTS_NOT_SERVED, key, *outage)
+        elif service.direct_paths is not None and service.direct_paths.outage is not None and self._is_active(key):
+            yield _service_problem(Kind.CLIENTS_NOT_SERVED, key, *service.direct_paths.outage)
 
 
 def _service_problem(kind: Kind, key: ServiceKey, level: Level, cause: Reason) -> RaiseProblem:

@@ -260,6 +260,8 @@ def _are_enough(evidence: Evidence, findings: Findings) -> bool:
     if _may_be_banned(evidence, findings) and evidence.addresses < SEVERAL_ADDRESSES and not is_only_client:
         return False
     counted = evidence.failures.total if evidence.failures else 0
+    if counted and evidence.is_silent and findings.sample is not None and findings.sample.are_failing:
+        return True  # a client that waits long for each attempt makes only one
     sampled = findings.sample.connections if findings.sample else 0
     return max(counted, sampled) >= MIN_FAILURES
 
@@ -312,7 +314,9 @@ _BEFORE_FORWARDING: Final = frozenset(
     (ReasonKind.NO_ROUTE_TO_CLIENTS, ReasonKind.NO_VIP_ON_NODE, ReasonKind.REVERSE_PATH_FILTER, ReasonKind.NO_ROUTE_TO_SERVER)
 )
 """The faults, other than the firewall, that keep a SYN on this node."""
-_ON_REPLY_PATH: Final = frozenset((ReasonKind.NO_ROUTE_TO_CLIENTS, ReasonKind.REPLIES_DROPPED, ReasonKind.FORWARDING_OFF))
+_ON_REPLY_PATH: Final = frozenset(
+    (ReasonKind.NO_ROUTE_TO_CLIENTS, ReasonKind.REPLIES_DROPPED, ReasonKind.REPLIES_NOT_ACCEPTED, ReasonKind.FORWARDING_OFF)
+)
 """The faults that keep a server's reply on this node."""
 
 

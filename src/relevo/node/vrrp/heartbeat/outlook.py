@@ -52,6 +52,16 @@ def outlook(router: Router, failover: HeartbeatFailover, declared: Directors, pr
     return Outlook(down_s, "vrrp", no_successor, successor)
 
 
+def has_foreign_master(router: Router, failover: HeartbeatFailover, declared: Directors, now: float) -> bool:
+    """Whether the heartbeats of all peers show that the master is none of the nodes. A ``unicast_peer`` is meant to take part."""
+    master, _ = router.current_master(now)
+    if not master or router.machine.has_addresses or not declared.addresses or master in router.instance.unicast_peers:
+        return False
+    alive = [other for other in failover.evidence.by_instance.get(router.instance.name, []) if other.peer.is_alive]
+    is_peer = any(other.status.master or other.status.source == master for other in alive)
+    return len(alive) >= len(declared.addresses) - 1 and not is_peer
+
+
 def _turn_begins_s(other: PeerInstance, failover: HeartbeatFailover, declared: Directors) -> float:
     """Return the wait for the turn to fence, which applies only if both nodes are master of an instance."""
     others = failover.evidence.others

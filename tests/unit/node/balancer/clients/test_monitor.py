@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Forwarding, GlobalDefs, Protocol, ServiceKey, VirtualAddress, VrrpInstance
-from relevo.model.checks import DnsCheck, HttpCheck, UdpCheck
+from relevo.model.checks import DnsCheck, HttpCheck, TcpCheck, UdpCheck
 from relevo.model.path_check import ClientSample, PathResult, PathStatus
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason
@@ -68,7 +68,7 @@ class Node(Scenario):
             while started:
                 self.diagnoses.append(started)
                 ends = [target.server.endpoint for target in started.targets]
-                paths = tuple(PathResult(KEY, end, *self.paths.get(end, self.path)) for end in ends)
+                paths = tuple(PathResult(self.state.service.key, end, *self.paths.get(end, self.path)) for end in ends)
                 self.feed(Diagnosed(paths, (self.sample,) if self.sample else (), (KEY,) * self.carries_data))
                 started = self.read(2.5, {name: count // 2 for name, count in counts.items()})
         return self
@@ -302,10 +302,16 @@ def test_forged_syns_before_the_first_client_cause_no_problem():
     ("path", "cause"), [(PASSES, Cause.SERVERS_IGNORE_CLIENTS), (FAILS, Cause.ACL_OR_RETURN_ROUTE)], ids=["ban", "ACL"]
 )
 @pytest.mark.parametrize("before", [{"served": 20}, {"served": 1}, {"synced": 50}])
-def test_blocked_client_beside_an_idle_pool_is_a_warning_from_its_third_attempt(path, cause, before):
+def test_blocked_client_beside_an_idle_pool_is_only_a_warning(path, cause, before):
     node = Node(path, replace(FEW, connections=1)).run(2, **before)
-    assert not node.run(2, unknown_clients=1).ever
-    assert node.run(5, unknown_clients=1).ever == {(WARNING, cause)}
+    assert node.run(7, unknown_clients=1).ever == {(WARNING, cause)}
+
+
+@pytest.mark.parametrize("served", [0, 8], ids=["first attempt", "after successes in the same interval"])
+@pytest.mark.parametrize(("sample", "is_problem"), [(ClientSample(service=KEY, connections=1, addresses=1), True), (None, False)])
+def test_one_failed_attempt_is_a_problem_if_its_client_is_still_waiting(served, sample, is_problem):
+    node = Node(PASSES, sample).quiet().run(1, served=served, failing=1).run(2)
+    assert (bool(node.problem), node.diagnoses[0].awaits_syn) == (is_problem, True)
 
 
 def test_blocked_client_of_a_service_without_clients_is_not_critical():
@@ -726,3 +732,12 @@ def test_failures_at_a_new_vip_are_a_problem_only_after_its_notify_scripts(vip, 
         node.run(1, failing=20)
     assert node.ever == during_script
     assert node.run(2, failing=20).problem == NO_RETURN_ROUTE
+
+
+def test_udp_service_with_direct_routing_is_checked_only_while_it_has_clients_or_a_fault():
+    no_vip = (PathStatus.FAILED, Reason(Cause.NO_VIP_ON_SERVER))
+    node = Node(no_vip, forwarding=Forwarding.DR, protocol=Protocol.UDP, checks=(TcpCheck(**CHECK),))
+    assert node.run(4).diagnoses == []
+    assert node.run(1, requests=2).problem[0] is WARNING, "the firewall of the server may drop only the SYN"
+    assert node.having(path=PASSES).run(3).problem is None
+    assert node.having(path=no_vip).run(3, requests=2).problem[0] is CRITICAL

@@ -159,9 +159,10 @@ def test_failures_must_be_those_of_real_clients(latest, changes, is_problem):
 
 
 @pytest.mark.parametrize(("total", "sampled", "is_problem"), [(2, 2, False), (3, 2, True), (2, 3, True), (2, None, False)])
-def test_three_attempts_must_fail_unless_a_fault_is_confirmed(total, sampled, is_problem):
+def test_three_attempts_must_fail_unless_a_fault_is_confirmed_or_no_client_is_served(total, sampled, is_problem):
     found = sampled and sample(connections=sampled)
-    assert bool(verdict(total=total, sample=found)) is is_problem
+    assert bool(verdict(total=total, sample=found, is_silent=False)) is is_problem
+    assert bool(verdict(total=total, sample=found)) is bool(sampled)
     assert verdict(total=total, sample=found, paths=FAILING, path_has_passed=True)
 
 

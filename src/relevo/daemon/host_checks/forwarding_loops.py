@@ -9,9 +9,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from ipaddress import ip_address
+from typing import Final, NamedTuple
 
-from relevo.config import Severity
-from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.errors import HostError
 from relevo.firewall import iptables
 from relevo.firewall.service_connections import ServiceConnections, any_connection
@@ -24,9 +23,22 @@ from relevo.planes.ipvs.kernel import is_backup_only
 from relevo.wire.firewall import nftables
 from relevo.wire.firewall.evaluate import NO_INTERFACE
 
+HINT: Final = "use lb_kind FULLNAT, or a firewall mark that the packets from the MAC addresses of the other nodes do not get"
 
-def check_forwarding_loops(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
-    """Yield an error for each such service, or a note if something that cannot be verified may prevent the loop."""
+
+class ForwardingLoop(NamedTuple):
+    service: VirtualServer
+    doubt: str
+    """What cannot be verified, and may prevent the loop."""
+
+    def __str__(self) -> str:
+        text = (
+            f"this node is a DR or TUN server of {self.service.label}, and as backup it would send connections back to the master"
+        )
+        return f"{text}, unless {self.doubt}" if self.doubt else text
+
+
+def forwarding_loops(configuration: Configuration, plane: str) -> Iterator[ForwardingLoop]:
     if plane not in (PlaneName.IPVS, PlaneName.EBPF) or configuration.global_defs.processes.net_namespace:
         return
     if plane == PlaneName.IPVS and configuration.global_defs.lvs_sync_daemon is not None and _has_backup_only(configuration):
@@ -37,7 +49,7 @@ def check_forwarding_loops(configuration: Configuration, plane: str) -> Iterator
             direct = {server.endpoint.address for server in service.real_servers if server.forwarding not in TRANSLATING}
             others = {address for address in direct - host.local_addresses if not ip_address(address).is_loopback}
             if others and others != direct and any(_is_balanced_again(key, host) for key in service.keys):
-                yield _diagnostic(service, _doubt(service, others, host))
+                yield ForwardingLoop(service, _doubt(service, others, host))
 
 
 def _has_backup_only(configuration: Configuration) -> bool:
@@ -83,12 +95,3 @@ def _doubt(service: VirtualServer, others: set[str], host: ServiceConnections) -
     if service.keys[0].mark and interfaces.isdisjoint(each.interface for each in instances):
         return "the mark is not set on the interface between the nodes"
     return ""
-
-
-def _diagnostic(service: VirtualServer, doubt: str) -> ModelDiagnostic:
-    message = f"this node is a DR or TUN server of {service.label}, and as backup it would send connections back to the master"
-    hint = "use lb_kind FULLNAT, or a firewall mark that the packets from the MAC addresses of the other nodes do not get"
-    path = ("virtual_server", service.name)
-    if doubt:
-        return ModelDiagnostic(Severity.NOTE, f"{message}, unless {doubt}", hint, path)
-    return ModelDiagnostic(Severity.ERROR, message, hint, path)
