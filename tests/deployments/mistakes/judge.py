@@ -123,6 +123,7 @@ class _Judge:
             self._switch_over()
         for node in site.nodes:
             node.forget_changes()
+            node.host.run("sysctl", "-w", "net.ipv4.ip_forward=1")
         site.start_nodes()
         wait_until(lambda: not self._problem(), LIMIT_S, lambda: f"no node has a problem: {self._problem()}", interval_s=0.5)
         wait_until(lambda: not self._failed_client(), LIMIT_S, self._observer.describe_last_attempts)
@@ -147,12 +148,16 @@ class _Judge:
         return self._problem() or self._failed_client_after_failover()
 
     def _failed_client_after_failover(self) -> str:
+        self._site.router.host.run("ip", "neighbour", "flush", "all")
+        if failure := self._failed_client():
+            return f"once the router's ARP entries have expired, {failure}"
         masters = [node for node in self._site.nodes if node.state() == "MASTER"]
         if self._site.follows_writer:
             self._switch_over()
         elif masters:
             masters[0].stop()
-            # With a provider, a stopped master serves until the VIP has moved. A failed host would not.
+            # With a provider, a stopped master serves or forwards until the VIP has moved. A failed host would not.
+            masters[0].host.run("sysctl", "-w", "net.ipv4.ip_forward=0")
             masters[0].host.run("ip", "address", "flush", "to", self._site.vip)
         time.sleep(MARGIN_S)
         failure = self._failed_client()
