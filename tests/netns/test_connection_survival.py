@@ -126,7 +126,7 @@ def test_transfer_continues_after_the_master_crashes(site: Site, pair: tuple[str
     transfer = Transfer(site)
     with repeating(transfer.echo_chunk, PAUSE_S):
         wait_until(lambda: has_connection(backup, pair[1], transfer.client), READY_S, "the second director has the connection")
-        assert transfer.echoed_bytes
+        wait_until(lambda: transfer.echoed_bytes, READY_S, "the transfer has begun")
         site.unplug(master.host, "eth1")
         site.crash(master)
         site.wait_for_holder(backup, 15)
