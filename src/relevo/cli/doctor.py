@@ -86,15 +86,13 @@ def doctor(file: str | None, *, as_json: bool, load: bool, config_id: str | None
     subject_results, report = _for_configuration(file, config_id, run_dir)
     extensions = [extension.declaration for extension in report.extensions] if report else []
     has_balancer = report is None or bool(report.plane)  # without a file, the host is tested for any use
-    planes = [_ipvs(), _ebpf(load)] if has_balancer or load else []
-    results = [
-        CheckResult("system", ok=True, found=f"Linux {platform.release()} on {platform.machine()}, {os.cpu_count()} CPUs"),
-        *(_plane_results(planes[0], planes[1], load=load) if planes else ()),
-        _namespaces(),
-        _isolation(),
-        *((*_forwarding(), *_interfaces(), *_paths(run_dir)) if planes else ()),
-        *subject_results,
-    ]
+    results = [CheckResult("system", ok=True, found=f"Linux {platform.release()} on {platform.machine()}, {os.cpu_count()} CPUs")]
+    lacks_plane = False
+    if has_balancer or load:
+        ipvs_plane, ebpf_plane = _ipvs(), _ebpf(load)
+        lacks_plane = not (ipvs_plane.ok or ebpf_plane.ok)  # the proxy data plane works everywhere, so it is ignored here
+        results += [*_plane_results(ipvs_plane, ebpf_plane, load=load), *_forwarding(), *_interfaces(), *_paths(run_dir)]
+    results += [_namespaces(), _isolation(), *subject_results]
     if as_json:
         echo(json_of([*results, *map(_extension_result, extensions)]))
     else:
@@ -105,7 +103,7 @@ def doctor(file: str | None, *, as_json: bool, load: bool, config_id: str | None
                 _print_extension(extension)
         elif extensions:
             echo(f"\n    {', '.join(extension.title for extension in extensions)}; --json describes them")
-    sys.exit(1 if planes and not any(plane.ok for plane in planes) else 0)  # the proxy works everywhere, so it is ignored
+    sys.exit(1 if lacks_plane else 0)
 
 
 def _plane_results(ipvs_plane: CheckResult, ebpf_plane: CheckResult, *, load: bool) -> list[CheckResult]:

@@ -182,7 +182,7 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
         evidence = self.evidence
         if new.attempts or new.serves_clients or evidence.failures is not None or evidence.is_udp:
             return new
-        previous = evidence.history.intervals[-2:][0]
+        previous = evidence.history.intervals[-2:][0]  # the first interval has only itself
         if previous.failed != 1:
             return new
         answered = Handshakes(succeeded=int(previous.handshakes.succeeded > previous.completed))
