@@ -90,7 +90,7 @@ RESULTS = {
 }
 """The result of each mistake, as a regular expression."""
 ONE_FOR_EACH_METHOD = ["check path", "server without the VIP", "weight", "router ID", "shell operator", "deny list"]
-"""These are detected by a check's trial, a path check, the capacity, the VRRP settings, a problem of the backup and the clients."""
+"""These are detected by a check's trial, a path check, the capacity, the VRRP settings, a backup's problem and the clients."""
 VISIBLE_ONLY_TO_CLIENTS = ("connection limit", "deny list")
 CORRECT = {
     "new server": ("#service", server_block(SERVERS[2]), "warmup 0", "warmup 300"),
