@@ -183,7 +183,7 @@ class ReloadWatch:
                 yield PhaseResult(Symbol.PENDING, f"{check.kind} of {subject} has no result")
             elif check.cannot_run or (check.failures and not _selects_role(changed)):
                 yield PhaseResult(Symbol.FAILED, f"{subject} fails {check.kind}: {check.last_result}")
-            elif bool(check.failures) == check.up:  # it is falling, or has not yet passed ``rise`` times
+            elif check.failures and check.up:
                 yield PhaseResult(Symbol.PENDING, f"{check.kind} of {subject} is being retried")
 
     def _trackers(self, snapshot: Snapshot) -> Iterator[PhaseResult]:

@@ -65,6 +65,7 @@ VERDICTS = {
         1,
     ),
     "changed check fails": (state(), state(FAILING), failed(f"10.0.0.1:80 of {NAME} fails TCP_CHECK: {REFUSED.last_result}"), 1),
+    "check suspended on a backup": (state(), state({"checks": (replace(PASSED, up=False, suspended=True),)}), VERIFIED, 8),
     "server already down": (state(DOWN), state(FAILING), VERIFIED, 8),
     "server in maintenance": (state(), state(FAILING | {"override": "maint"}), VERIFIED, 8),
     "no check result": (
