@@ -60,7 +60,7 @@ GROUPS: Final = (
         "deployments",
         ("tests/deployments",),
         processes=3,
-        parts=4,
+        parts=5,
         beside="ipvs or another_kernel",
         processes_beside=2,
         reads=("README.md", "docs/guides"),
