@@ -62,8 +62,10 @@ def _values(lines: list[str]) -> Iterator[tuple[int, re.Match[str]]]:
 def _wrong_values(lines: list[str]) -> Iterator[Mistake]:
     for number, word in _values(lines):
         line = lines[number]
-        wrong = line[: word.start()] + wrong_value(word[0]) + line[word.end() :]
-        yield Mistake(f"line {number + 1}: {wrong.strip()}", "".join((*lines[:number], wrong, *lines[number + 1 :])))
+        short_prefix = [word[0][:-1]] if re.fullmatch(r"[\d.]+/\d\d", word[0]) else []
+        for value in (wrong_value(word[0]), *short_prefix):
+            wrong = line[: word.start()] + value + line[word.end() :]
+            yield Mistake(f"line {number + 1}: {wrong.strip()}", "".join((*lines[:number], wrong, *lines[number + 1 :])))
 
 
 def _repeated_wrong_values(lines: list[str]) -> Iterator[Mistake]:

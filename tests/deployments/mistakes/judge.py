@@ -2,7 +2,7 @@
 
 A change does harm if a client fails, before or after a failover. To find out whether a refused one would have, it is applied with
 plain reloads, node by node. It is harmless if these succeed, no client fails, every server keeps its clients, and no node has a
-problem.
+problem, not even after a restart.
 """
 
 from __future__ import annotations
@@ -19,13 +19,15 @@ from relevo.model.problem_kinds import Kind
 from tests.deployments import events
 from tests.deployments.mistakes.generate import Mistake, mistakes_of, shared_text
 from tests.deployments.observer import STABLE_S, Observer
-from tests.deployments.rules import MARGIN_S
 from tests.deployments.site import MASTER_DOWN_S, DeploymentSite, MachineNode
 from tests.support.daemon import LIMIT_S
 from tests.support.shared_files import SharedFileNode, start_sshd
 from tests.support.waiting import wait_until
 
 WHILE_NODES_DIFFER: Final = {Kind.DIRECTORS_DIFFER, Kind.VIPS_DIFFER, Kind.SYNC_INCOMPLETE}
+FAILOVER_LIMIT_S: Final = 7.0
+"""A mistake can give a role check with ``rise 3`` an interval of 2 s. The switchover is then as slow as the file asks."""
+RESTART_LIMIT_S: Final = 40.0
 
 
 class Selection(NamedTuple):
@@ -70,6 +72,9 @@ class Trial(NamedTuple):
 class SharingNode(MachineNode, SharedFileNode):
     def write(self, text: str) -> None:
         self.own_file().write_text(text)
+
+    def start_with_own_file(self) -> None:
+        SharedFileNode.start(self)
 
     def forget_changes(self) -> None:
         for file in self.own_file("").glob(".*"):
@@ -145,7 +150,17 @@ class _Judge:
                 return f"after a plain reload of {node.name}, {harm}"
         if lost := self._routes - self._used_routes():
             return f"after plain reloads, {min(lost)[0]} do not reach {min(lost)[1]}"
-        return self._problem() or self._failed_client_after_failover()
+        return self._problem() or self._failed_client_after_failover() or self._problem_after_restart()
+
+    def _problem_after_restart(self) -> str:
+        """A running master keeps what a new daemon cannot obtain, such as a source address."""
+        self._site.stop_nodes()
+        for node in self._site.nodes:
+            node.start_with_own_file()
+        ends = time.monotonic() + RESTART_LIMIT_S
+        while (problem := self._problem()) and time.monotonic() < ends:
+            time.sleep(0.5)
+        return problem and f"after a restart, {problem}"
 
     def _failed_client_after_failover(self) -> str:
         self._site.router.host.run("ip", "neighbour", "flush", "all")
@@ -159,7 +174,7 @@ class _Judge:
             # With a provider, a stopped master serves or forwards until the VIP has moved. A failed host would not.
             masters[0].host.run("sysctl", "-w", "net.ipv4.ip_forward=0")
             masters[0].host.run("ip", "address", "flush", "to", self._site.vip)
-        time.sleep(MARGIN_S)
+        time.sleep(FAILOVER_LIMIT_S)
         failure = self._failed_client()
         return failure and f"after a failover, {failure}"
 
