@@ -60,13 +60,17 @@ def test_backup_whose_service_does_not_listen_on_the_vip_is_reported_and_refused
     assert (refused.returncode, f"could not serve TCP {VIP}:80" in refused.stderr) == (1, True), refused
 
 
-def test_checked_port_that_only_one_firewall_closes_is_reported(site):
+def test_checked_port_that_closes_or_is_closed_on_one_node_is_reported(site):
     chain = "add table inet t; add chain inet t input { type filter hook input priority 0; }"
     close = f"{chain}; add rule inet t input iif eth0 ip saddr != {VIP} tcp dport 80 drop"
     master, backup = site.start_with_haproxy()
     master.host.run(program("nft"), close)
     master.wait_for_problems(firewall_conflict="warning")
     backup.host.run(program("nft"), close)
+    wait_until(lambda: "the port was open earlier" in master.command("status").stdout, LIMIT_S, master.log)
+    backup.wait_for_problems(cannot_serve="warning")
+    for node in master, backup:
+        node.run("reload")
     master.wait_for_problems()  # clients may use another port
     master.host.run(program("nft"), "delete table inet t")
     backup.wait_for_problems(cannot_serve="warning")

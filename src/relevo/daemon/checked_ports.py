@@ -1,7 +1,8 @@
 """Evaluates whether clients could reach the ports that a ``vrrp_script`` checks. No packet is sent.
 
 A node's own checks pass its firewall, and a backup cannot run them at the VIP. The checked port may be closed on purpose, because
-clients use another one, so a result matters only if it differs from that of a peer (``node.cluster.backup_readiness``).
+clients use another one, so a result matters only if it differs from a peer's or an earlier one
+(``node.cluster.backup_readiness``).
 """
 
 from __future__ import annotations
@@ -34,8 +35,10 @@ class CheckedPorts(Component):
         super().__init__(daemon)
         self._task: asyncio.Task[None] | None = None
         self._ports: tuple[CheckedPort, ...] = ()
+        self._opened: set[str] = set()
 
     def start(self) -> None:
+        self._opened.clear()  # a reload accepts a port that the operator has closed on every node
         if self._task is None:
             self._task = self.daemon.start_task(self._monitor(), "checked ports")
 
@@ -51,6 +54,8 @@ class CheckedPorts(Component):
         previous: list[CheckedPort] = []
         while True:
             found, cpu_s = await in_daemon_thread(self._timed_evaluation)
+            self._opened |= {port.name for port in found if port.is_open}
+            found = [replace(port, was_open=port.name in self._opened) for port in found]
             obstructed = {port.name for port in previous if port.obstacle}
             ports = tuple(port if port.name in obstructed else replace(port, obstacle="") for port in found)
             if ports != self._ports:

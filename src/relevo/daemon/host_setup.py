@@ -31,7 +31,6 @@ from relevo.model.subject import SubjectKind, owners
 from relevo.severity import Severity
 
 IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
-TAKEOVER_SCRIPTS: Final = ("attach_script", "fence_script", "notify_master", "notify")
 
 
 def set_up_process(configuration: Configuration, name: str) -> socket.socket | None:
@@ -63,7 +62,7 @@ def set_up_process(configuration: Configuration, name: str) -> socket.socket | N
 
 
 class Paths(Component):
-    """Resolves the links of the scripts, reports those of a takeover that cannot start, and warns of insecure directories."""
+    """Resolves the links of the scripts, reports those of a failover that cannot start, and warns of insecure directories."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -89,9 +88,9 @@ class Paths(Component):
 
 
 def _unusable_scripts(configuration: Configuration) -> Iterator[RaiseProblem]:
-    """A script that runs only at a takeover would otherwise be found missing during an outage."""
+    """A script that runs only at a failover would otherwise be found missing during an outage."""
     for script, keyword, path in list_references.scripts(configuration):
-        if keyword not in TAKEOVER_SCRIPTS or path[0] == "bgp":
+        if path[0] not in ("vrrp_instance", "vrrp_sync_group") and keyword != "fence_script":
             continue
         try:
             prepare_startable(script, configuration.global_defs)

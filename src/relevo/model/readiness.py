@@ -47,6 +47,8 @@ class CheckedPort(msgspec.Struct, frozen=True):
     """Whether the firewall passes remote clients, and the service listens on all addresses."""
     obstacle: str = ""
     """Why remote clients could not reach the port on this node."""
+    was_open: bool = False
+    """Whether it has been open since the last start or reload."""
 
 
 class CheckedPortsChanged(msgspec.Struct, frozen=True):

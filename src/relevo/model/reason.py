@@ -127,6 +127,7 @@ class ReasonKind(enum.StrEnum):
     )
     PEER_HAS_CRITICAL = "peer_has_critical", "peer {} has a critical problem: {}"
     PEER_IN_MAINTENANCE = "peer_in_maintenance", "peer {} is in maintenance"
+    WAS_OPEN = "was_open", "{}, whereas the port was open earlier; if no client needs it, a reload accepts that"
     OPEN_ON_PEER = "open_on_peer", "{}, whereas the port is open on peer {}"
     ADMITS_FEW = "admits_few", "{}, for which its firewall admits only some addresses"
     MORE_SERVICES = "more_services", "{} virtual servers"

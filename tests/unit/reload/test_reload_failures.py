@@ -11,7 +11,7 @@ from relevo.reload.impact.failures import PredictedFailures
 from relevo.reload.impact.paths import changed_paths, path_impact
 from relevo.reload.impact.rolling import advert_obstacle, channel_obstacle
 from tests.unit.observe.snapshots import DOWN
-from tests.unit.reload.reloads import FIRST_CHECK, OLD, PASSED, TEXT, edited, state
+from tests.unit.reload.reloads import FIRST_CHECK, OLD, PASSED, TEXT, edited, state, with_script
 
 
 @pytest.mark.parametrize(
@@ -130,3 +130,10 @@ def in_group(members):
 )
 def test_plan_follows_an_address_and_port_into_a_group(members, outages):
     assert len(list(PredictedFailures(state()).outages(OLD, in_group(members)))) == outages
+
+
+@pytest.mark.parametrize(("settings", "is_refused"), [("", True), ("passes_on one_node", False)])
+def test_router_id_may_change_node_by_node_only_if_the_vip_follows_a_role(settings, is_refused):
+    before = with_script("/bin/true", line="", settings=settings)
+    after = replace(before, vrrp_instances=(replace(before.vrrp_instances[0], virtual_router_id=52),))
+    assert bool(advert_obstacle(before, after)) is is_refused

@@ -17,6 +17,7 @@ from relevo.daemon.balancer.find_component import balancer_of
 from relevo.daemon.component import Daemon
 from relevo.daemon.config.file_changes import ChangedFile
 from relevo.daemon.reload.run_trials import Results, try_scripts, try_server_checks, try_tracker_checks
+from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.model import Configuration
 from relevo.model.path_check import PathResult
 from relevo.model.reload import Consequence, Impact, Step
@@ -28,7 +29,7 @@ from relevo.reload.impact.checks import MAX_TRIALS, changed_checks, select_scrip
 from relevo.reload.impact.failures import PredictedFailures, servers_by_name
 from relevo.reload.impact.paths import ChangedPath, changed_paths, path_impact
 from relevo.reload.impact.trackers import TrackerTrial, tracker_trials
-from relevo.reload.impact.untried import untried_changes
+from relevo.reload.impact.untried import untried_addresses, untried_changes
 
 
 class Prediction(NamedTuple):
@@ -91,6 +92,8 @@ async def predict_impact(
     failures.require_quorum(new)
     consequences = impact.merge_consequences(predicted, steps)
     untried = untried_changes(consequences, {path: paths.get(path) for path in new_paths})
+    if run_checks:
+        untried += dict.fromkeys(untried_addresses(previous, new, local_addresses(), local_networks()))
     return Prediction(consequences, list(failures.outages(previous, new)), failures.failed_trials, untried)
 
 

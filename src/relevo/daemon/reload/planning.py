@@ -42,11 +42,13 @@ async def read_usable(daemon: Daemon, source: Source, *, force: bool = False) ->
 async def other_procedure(daemon: Daemon, new: Configuration, *, all_nodes: bool) -> str:
     """Return why a change cannot be verified, and how to apply it; empty if it can be verified."""
     previous = daemon.configuration
-    if previous.directors.addresses and (obstacle := advert_obstacle(previous, new)):
+    snapshot = await daemon.snapshot(age_s=1.0)
+    follows_master = any(each.master_address and each.state != VrrpState.MASTER for each in snapshot.vrrp.instances)
+    if (previous.directors.addresses or follows_master) and (obstacle := advert_obstacle(previous, new)):
         return obstacle
     if not all_nodes:
         return ""
-    peers = (await daemon.snapshot(age_s=1.0)).balancer.directors[1:]
+    peers = snapshot.balancer.directors[1:]
     share_keys = not any(Section.KEYS in (peer.differs_in or ()) for peer in peers)
     return channel_obstacle(previous, new, daemon.rollback_store.changed_references(), nodes_share_keys=share_keys)
 
@@ -106,7 +108,8 @@ def busy_removals(before: Snapshot, previous: Configuration, new: Configuration)
             yield service.name
     # The clients of a local UDP service, of short connections or of a gateway leave no trace, so any VIP may have some.
     held = vips_of(instance for instance in before.vrrp.instances if instance.state == VrrpState.MASTER)
-    yield from (f"the VIP {address}" for address in removed_vips(previous, new) if address in held)
+    for address in sorted(held.intersection(removed_vips(previous, new))):
+        yield f"the access to the VIP {address}" if address in new.virtual_addresses() else f"the VIP {address}"
 
 
 def _removed_busy_servers(service: ServiceSnapshot, successor: VirtualServer) -> Iterator[str]:

@@ -74,13 +74,15 @@ def obstacle(service: ServiceSnapshot, snapshot: Snapshot) -> Reason | None:
     return None
 
 
-def ports_closed_only_here(snapshot: Snapshot) -> Iterator[tuple[CheckedPort, Reason]]:
-    """Yield the checked ports that have an obstacle on this node, and are open on a peer."""
+def wrongly_closed_ports(snapshot: Snapshot) -> Iterator[tuple[CheckedPort, Reason]]:
+    """Yield the checked ports that have an obstacle on this node, and are open on a peer or have been open here."""
     for port in snapshot.checked_ports:
         digest = _digest_of_title(port.name)
         peers = [peer.name for peer in snapshot.balancer.directors[1:] if peer.readiness and digest in peer.readiness.open_ports]
         if port.obstacle and peers:
             yield port, Reason(ReasonKind.OPEN_ON_PEER, (port.obstacle, peers[0]))
+        elif port.obstacle and port.was_open:
+            yield port, Reason(ReasonKind.WAS_OPEN, (port.obstacle,))
 
 
 def vips_of(instances: Iterable[InstanceSnapshot]) -> set[str]:

@@ -6,12 +6,15 @@ from collections.abc import Collection
 
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.peer_compatibility import INSTANCE_SETTINGS
+from relevo.model.trackers import PassesOn
 
 
 def advert_obstacle(previous: Configuration, new: Configuration) -> str:
     """Return why an old and a new node would reject each other's adverts, or an empty string."""
     for after in new.vrrp_instances:
         for before in previous.vrrp_instances:
+            if _follows_role(before) and _follows_role(after):  # only the node with the role can be master
+                continue
             if _is_same_router(before, after) and (keyword := _incompatible_keyword(before, after)):
                 return (
                     f"{keyword} of {after.name} cannot change node by node, because two nodes would be master: "
@@ -38,6 +41,10 @@ def channel_obstacle(
     if not nodes_share_keys:
         return "directors_key cannot change while the nodes have different keys: copy the key files, and reload all nodes first"
     return ""
+
+
+def _follows_role(instance: VrrpInstance) -> bool:
+    return any(line.passes_on is PassesOn.ONE_NODE for line in instance.tracked)
 
 
 def _is_same_router(before: VrrpInstance, after: VrrpInstance) -> bool:

@@ -1,9 +1,12 @@
 """Which removals a verified reload asks about."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 from msgspec.structs import replace
 
-from relevo.daemon.reload.planning import busy_removals
+from relevo.daemon.reload.planning import busy_removals, other_procedure
+from relevo.model import GlobalDefs
 from relevo.model.snapshot import TrafficRates
 from tests.unit.observe.snapshots import node, router, server, service
 from tests.unit.reload.reloads import OLD, edited
@@ -61,4 +64,13 @@ def test_removed_server_is_named_only_if_it_has_clients(state, is_named):
 )
 def test_vip_that_the_node_holds_is_named_whether_or_not_clients_are_seen(old, new, state, is_named):
     snapshot = node(**router(state=state, addresses=("192.0.2.80/24",)))
-    assert removals(snapshot, edited(old, new)) == ["the VIP 192.0.2.80"] * is_named
+    subject = "the access to the VIP" if "no_accept" in new else "the VIP"
+    assert removals(snapshot, edited(old, new)) == [f"{subject} 192.0.2.80"] * is_named
+
+
+@pytest.mark.parametrize(("state", "is_refused"), [("BACKUP", True), ("MASTER", False)])
+async def test_backup_without_directors_refuses_adverts_that_its_master_would_drop(state, is_refused):
+    previous, new = (replace(each, global_defs=GlobalDefs()) for each in (OLD, edited("_id 51", "_id 15")))
+    snapshot = node(**router(state=state, master_address="192.0.2.1"))
+    daemon = Mock(configuration=previous, snapshot=AsyncMock(return_value=snapshot))
+    assert ("cannot change node by node" in await other_procedure(daemon, new, all_nodes=False)) is is_refused
