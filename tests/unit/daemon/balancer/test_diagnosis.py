@@ -50,7 +50,7 @@ def balancer(tmp_path, monkeypatch):
 @on_virtual_clock
 async def test_diagnosis_waits_for_the_counters_only_after_it_has_found_a_fault(balancer, monkeypatch, targets, fault, at_s):
     samples = (ClientSample(service=LARGE), ClientSample(service=KEY, fault=fault))
-    monkeypatch.setattr("relevo.probes.client_sample.sample_clients", {(LARGE, KEY): samples}.get)
+    monkeypatch.setattr("relevo.probes.client_sample.sample_clients", lambda keys, **_: {(LARGE, KEY): samples}[keys])
     monkeypatch.setattr("relevo.probes.client_sample.services_carrying_data", {(LARGE, KEY): [KEY]}.get)
     sent = asyncio.Queue()
     balancer.send = sent.put_nowait
@@ -61,7 +61,9 @@ async def test_diagnosis_waits_for_the_counters_only_after_it_has_found_a_fault(
 @pytest.mark.parametrize(("plane", "replies_stay"), [("ipvs", True), ("ebpf", False)])
 @on_virtual_clock
 async def test_replies_that_ebpf_sends_past_the_capture_do_not_count_as_staying(balancer, monkeypatch, plane, replies_stay):
-    monkeypatch.setattr("relevo.probes.client_sample.sample_clients", lambda _: [ClientSample(service=KEY, replies_stay=True)])
+    monkeypatch.setattr(
+        "relevo.probes.client_sample.sample_clients", lambda _, awaits_syn: [ClientSample(service=KEY, replies_stay=True)]
+    )
     monkeypatch.setattr("relevo.probes.client_sample.services_carrying_data", lambda _: [])
     balancer.daemon.plane = Choice(plane, "")
     sent = asyncio.Queue()
