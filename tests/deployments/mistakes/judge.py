@@ -19,14 +19,15 @@ from relevo.model.problem_kinds import Kind
 from tests.deployments import events
 from tests.deployments.mistakes.generate import Mistake, mistakes_of, shared_text
 from tests.deployments.observer import STABLE_S, Observer
+from tests.deployments.rules import MARGIN_S
 from tests.deployments.site import MASTER_DOWN_S, DeploymentSite, MachineNode
 from tests.support.daemon import LIMIT_S
 from tests.support.shared_files import SharedFileNode, start_sshd
 from tests.support.waiting import wait_until
 
 WHILE_NODES_DIFFER: Final = {Kind.DIRECTORS_DIFFER, Kind.VIPS_DIFFER, Kind.SYNC_INCOMPLETE}
-FAILOVER_LIMIT_S: Final = 7.0
-"""A mistake can give a role check with ``rise 3`` an interval of 2 s. The switchover is then as slow as the file asks."""
+ROLE_RISE: Final = 3
+"""The runs of its role check that a new Redis primary needs."""
 RESTART_LIMIT_S: Final = 40.0
 
 
@@ -174,9 +175,15 @@ class _Judge:
             # With a provider, a stopped master serves or forwards until the VIP has moved. A failed host would not.
             masters[0].host.run("sysctl", "-w", "net.ipv4.ip_forward=0")
             masters[0].host.run("ip", "address", "flush", "to", self._site.vip)
-        time.sleep(FAILOVER_LIMIT_S)
+        time.sleep(self._failover_limit_s())
         failure = self._failed_client()
         return failure and f"after a failover, {failure}"
+
+    def _failover_limit_s(self) -> float:
+        """A mistake can lengthen the interval of a role check. The switchover is then as slow as the file asks."""
+        text = self._site.nodes[0].own_file().read_text() if self._site.follows_writer else ""
+        interval = re.search(r"^interval (\S+)$", text, re.MULTILINE)
+        return max(MARGIN_S, ROLE_RISE * float(interval[1]) + 1) if interval else MARGIN_S
 
     def _switch_over(self) -> None:
         former = self._site.writer
