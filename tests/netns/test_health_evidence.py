@@ -38,7 +38,7 @@ def test_harmful_setting_and_missing_takeover_script_are_problems_until_a_reload
         node.file.write_text(configuration())
         node.run("reload")
         node.wait_for_problems()
-        assert "not observed: whether clients are served" in node.run("status")
+        assert "not observed: without a virtual server" in node.run("status")
 
         node.file.write_text(configuration(instance="notify_master /absent.sh"))
         assert "notify_master of vrrp_instance 'V' cannot run" in node.run("reload", "--verify", status=1)

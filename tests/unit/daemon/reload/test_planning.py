@@ -1,4 +1,4 @@
-"""Which removals a verified reload asks about."""
+"""Which removals a verified reload asks about, and which changes it leaves to another procedure."""
 
 from unittest.mock import AsyncMock, Mock
 
