@@ -6,6 +6,7 @@ The fork inherits the tests' imports, so tests of imports or memory use must sta
 from __future__ import annotations
 
 import contextlib
+import gc
 import logging
 import os
 import re
@@ -47,6 +48,7 @@ def start_relevo(arguments: Sequence[object], out: int, err: int, stdin: int = 0
     """Start ``relevo`` with these arguments and standard descriptors, and return its PID."""
 
     def program() -> None:
+        gc.freeze()  # collecting a socket of an earlier test would close the descriptor of the daemon that has its number
         libc.die_with_parent(signal.SIGTERM)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         for standard, descriptor in enumerate((stdin, out, err)):
