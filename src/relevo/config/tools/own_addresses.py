@@ -53,7 +53,11 @@ def _declared_addresses(configuration: Configuration) -> Iterator[OwnAddress]:
     for instance in configuration.vrrp_instances:
         keyword = "unicast_src_ip" if instance.unicast_peers else "mcast_src_ip"
         path: tuple[str, ...] = ("vrrp_instance", instance.name, "unicast_src_ip")  # the path for both keywords
-        yield OwnAddress(instance.source_address, keyword, f"'{instance.name}' stays in FAULT", path)
+        if instance.track_src_ip or instance.unicast_peers or instance.is_ipv6:
+            consequence = f"'{instance.name}' stays in FAULT"
+        else:  # IPv4 multicast adverts are sent from any configured address, as by keepalived
+            consequence = f"the adverts of '{instance.name}' have a foreign source, which its peers may drop"
+        yield OwnAddress(instance.source_address, keyword, consequence, path)
     for session in configuration.bfd_sessions:
         yield OwnAddress(session.source, "source_ip", "the session stays down", ("bfd_instance", session.name, "source_ip"))
     for service in configuration.virtual_servers:

@@ -267,6 +267,19 @@ def test_listen_address_must_be_local_or_a_vip(tmp_path, address, count):
     assert words_and_messages(foreign, text) == [(address, message)] * count
 
 
+@pytest.mark.parametrize(
+    ("lines", "consequence"),
+    [
+        ("mcast_src_ip 198.51.100.77", "the adverts of 'A' have a foreign source, which its peers may drop"),
+        ("mcast_src_ip 198.51.100.77\ntrack_src_ip", "'A' stays in FAULT"),
+        ("unicast_src_ip 198.51.100.77\nunicast_peer {\n198.51.100.78\n}", "'A' stays in FAULT"),
+    ],
+)
+def test_foreign_source_of_adverts_is_reported_with_its_consequence(tmp_path, lines, consequence):
+    messages = [finding["message"] for finding in run_check(tmp_path, local(lines))]
+    assert f"{lines.split()[0]} 198.51.100.77 is not an address of this host: {consequence}" in messages
+
+
 @pytest.mark.parametrize(("line", "count"), [(b"#!/bin/sh", 0), (b"#/bin/sh", 1)])
 def test_script_without_a_shebang_is_reported(tmp_path, line, count):
     script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
