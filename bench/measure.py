@@ -78,10 +78,11 @@ def command_cpu_time(argv: Sequence[str]) -> tuple[float, int]:
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime, status
 
 
-def cpu_s(pid: int) -> float:
-    """Return the CPU time that a process has used so far, in seconds."""
+def cpu_s(pid: int, *, with_children: bool = False) -> float:
+    """Return the CPU time that a process has used so far, in seconds. The children are those that have exited."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()  # the process name may contain spaces
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # utime and stime of proc(5)
+    times = fields[11:15] if with_children else fields[11:13]  # utime, stime, cutime and cstime of proc(5)
+    return sum(map(int, times)) / os.sysconf("SC_CLK_TCK")
 
 
 def pss(pid: int) -> int:

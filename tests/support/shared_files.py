@@ -44,8 +44,11 @@ class SharedFileNode(Node):
         return output
 
 
-def start_sshd(site: Site) -> None:
-    """Start an SSH server on each node. The ``ssh`` of ``reload`` uses only the keys of this test."""
+def start_sshd(site: Site, path: Path | None = None) -> None:
+    """Start an SSH server on each node. The ``ssh`` of ``reload`` uses only the keys of this test.
+
+    ``path`` is a directory in which its shells search for commands first.
+    """
     key, wrapper = site.directory / "ssh-key", site.directory / "ssh"
     site.switch.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(key))
     known = site.directory / "known-hosts"
@@ -56,6 +59,6 @@ def start_sshd(site: Site) -> None:
     Path("/run/sshd").mkdir(exist_ok=True)
     settings = f"-D -q -f /dev/null -h {key} -o AuthorizedKeysFile={key}.pub -o StrictModes=no -o PidFile=none".split()
     for node in site.nodes:
-        own_daemon = f"SetEnv=RELEVO_RUN_DIR={node.run_dir}"
+        own_daemon = f"SetEnv=RELEVO_RUN_DIR={node.run_dir}" + (f" PATH={path}:{PATH}" if path else "")
         node.host.start([*node.with_own_files, str(shutil.which("sshd", path=PATH)), *settings, "-o", own_daemon])
         wait_until(lambda host=node.host: ":22 " in host.run("ss", "-ltn"), LIMIT_S, "sshd listens")
