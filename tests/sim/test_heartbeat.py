@@ -413,8 +413,37 @@ def test_node_that_cannot_send_does_not_preempt_with_yield_policy():
     assert (cluster.run(15.0), runs) == ("b", [])
 
 
+MOVES = {"stop": lambda cluster: cluster.hosts["a"].stop(), "failover": lambda cluster: cluster.failover("a")}
+
+
+@pytest.mark.parametrize("move", MOVES)
+@pytest.mark.parametrize(("priorities", "successor"), [((150, 100), "b"), ((150, 100, 99), "b"), ((150, 100, 100), "c")])
+@pytest.mark.parametrize("cable", [False, True])
+def test_named_successor_takes_over_without_skew_time_and_master_releases_at_once(move, priorities, successor, cable):
+    cluster = synced(priorities, cable=cable)
+    MOVES[move](cluster)
+    assert cluster.run(0.02) == successor
+    assert (cluster.run(8.0), cluster.takeovers(), cluster.none_s, cluster.lan.arp_cache[VIP]) == (successor, 1, 0, successor)
+
+
+@pytest.mark.parametrize("move", MOVES)
+def test_successor_with_notify_script_leaves_the_skew_time_to_the_scripts_of_the_master(move):
+    cluster = synced(instance="notify_master /bin/true")
+    MOVES[move](cluster)
+    assert (cluster.run(0.6), cluster.run(0.02)) == ("a", "b")
+
+
+@pytest.mark.parametrize("move", MOVES)
+def test_no_successor_is_named_while_the_status_of_a_peer_is_unknown(move):
+    cluster = synced((150, 100, 99))
+    cluster.crash("c")
+    cluster.run(1.0)
+    MOVES[move](cluster)
+    assert (cluster.run(0.6), cluster.run(0.02)) == ("a", "b")
+
+
 def test_planned_failover_waits_for_skew_time_of_long_interval():
-    cluster = synced(instance="version 3\nadvert_int 2")
+    cluster = synced(instance="version 3\nadvert_int 2\nnotify_master /bin/true")
     cluster.run(5.0)
     cluster.failover("a")
     assert cluster.run(2.0) == "b"

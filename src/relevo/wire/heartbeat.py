@@ -73,6 +73,8 @@ class InstanceStatus(msgspec.Struct, frozen=True, array_like=True):
     """The last runs of its scripts with ``passes_on one_node`` have passed."""
     is_promoted: bool = False
     """It has that role, and its server was a replica before."""
+    successor: str = ""
+    """During a stop or a planned failover: the ``source`` of the backup that is to take over without the skew time."""
 
 
 class HeartbeatMessage(msgspec.Struct, frozen=True, array_like=True):

@@ -153,7 +153,8 @@ class Actions:
         self._resend_resignation_until = 0.0  # priority 0 was lost with the carrier, and the backups still wait until then
 
         # While stopping, or during a planned failover.
-        self._earliest_takeover_at = 0.0  # an earlier advert cannot be from the new master
+        self.successor = ""  # the backup that heartbeats have named, which omits its skew time
+        self._earliest_takeover_at = 0.0  # an earlier advert of any other router cannot be from the new master
         self._suspended_garp_at: float | None = None  # the GARP timer, which is restored if the planned failover fails
 
     @property
@@ -263,7 +264,10 @@ class Actions:
         return min(self.instance.advert_interval_s, MAX_LEAVING_S)
 
     def release_to_new_master(self, received: AdvertReceived, now: float) -> list[Effect]:
-        return [SuccessorSeen(), *self.release(received, now)] if now >= self._earliest_takeover_at else []
+        return [SuccessorSeen(), *self.release(received, now)] if self._is_from_new_master(received, now) else []
+
+    def _is_from_new_master(self, received: AdvertReceived, now: float) -> bool:
+        return received.source == self.successor or now >= self._earliest_takeover_at
 
     def release(self, _: object, now: float) -> list[Effect]:
         return self._enter(VrrpState.INIT, now, Reason(ReasonKind.STOPPED), before=VrrpState.MASTER)
@@ -740,7 +744,7 @@ class Actions:
         return [*self._send_advert(PRIORITY_STOP), sent, Handover(VrrpState.BACKUP)]
 
     def finish_failover(self, received: AdvertReceived, now: float) -> list[Effect]:
-        if now < self._earliest_takeover_at:
+        if not self._is_from_new_master(received, now):
             return []
         self.preemption.suppressed = True
         return [SuccessorSeen(), *self._become_backup(now, Reason(ReasonKind.HANDED_OVER, (received.source,)), received)]
@@ -780,6 +784,7 @@ class Actions:
         version, interval_s = self.instance.version, self.instance.advert_interval_s
         # An advert that arrives within the shortest skew time was sent before our priority 0 was received.
         self._earliest_takeover_at = now + timers.skew_s(version, PRIORITY_OWNER - 1, interval_s)
+        self.successor = ""
         self._suspended_garp_at = self._timers.get(Symbol.GARP_TIMER)
         self._timers.clear()
         self._timers.set(Symbol.LEAVE_TIMER, now + wait_s)

@@ -40,7 +40,7 @@ from relevo.node.vrrp.heartbeat.decision import Action, decide
 from relevo.node.vrrp.heartbeat.established_master import EstablishedMaster
 from relevo.node.vrrp.heartbeat.evidence import EvidenceCollector
 from relevo.node.vrrp.heartbeat.fencing import Fencing
-from relevo.node.vrrp.heartbeat.last_candidate import LastCandidate, has_given_up
+from relevo.node.vrrp.heartbeat.last_candidate import LastCandidate, has_given_up, select_successor
 from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance, covered_instances, published_priority
 from relevo.node.vrrp.heartbeat.quorum import Quorum
 from relevo.node.vrrp.inputs import Fenced, Stalled
@@ -347,11 +347,15 @@ class HeartbeatFailover:
         """Update the status in the heartbeats, and raise a problem for missing adverts, which are otherwise invisible."""
         statuses, problems = [], {}
         ends_at, self._problem_ends_at = self._problem_ends_at, {}
+        peer_count = len(self._context.configuration.directors.addresses) - 1
         for name, number in self._numbers.items():
             router = self._context.routers[name]
             machine = router.machine
             alive = self.evidence.alive(name)
             missed = [other for other in alive if self.evidence.has_timed_out(other, now)]
+            successor = select_successor(router, self.evidence.by_instance[name], peer_count)
+            # The successor's heartbeat, with which it is master, may arrive before its first advert.
+            machine.successor = machine.successor or successor
             status = InstanceStatus(
                 number,
                 machine.own_address,
@@ -365,6 +369,7 @@ class HeartbeatFailover:
                 may_fail_again=router.may_fail_again,
                 has_role=router.has_role,
                 is_promoted=router.is_promoted,
+                successor=successor,
             )
             if counterpart := next((other for other in (*missed, *alive) if other.key in self.evidence.partitioned), None):
                 reach = self.network.reach.get(machine.instance.interface)

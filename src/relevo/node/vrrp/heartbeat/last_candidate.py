@@ -1,11 +1,13 @@
 """Lets a backup take over at once when the master has given the VIPs up, and no other backup could win an election.
 
-A peer has given up if its heartbeats say so, or if it has been silent on all paths for the whole master-down time.
+A peer has given up if its heartbeats say so, or if it has been silent on all paths for the whole master-down time. In a stop or
+a planned failover, the master itself names the winner of the election as its *successor*.
 
 Invariants:
 
 1. Two nodes never both take over this way. A node waits for ``PUBLISHED_S`` after it has become able to serve, and by then its
-   peers know that it is a candidate. Of several candidates, only the preferred one proceeds.
+   peers know that it is a candidate. Of several candidates, only the preferred one proceeds. A successor need not wait: only
+   one is named, and no other backup proceeds while a master that has not given up is known.
 2. A router that is not among the peers keeps its VIPs: any recent advert from it leaves the decision to VRRP.
 3. The notify scripts of a master that has released the VIPs start a skew time before those of the next master, as with VRRP.
 """
@@ -16,7 +18,7 @@ from typing import Final
 
 from relevo.fsm.base import NextUpdate
 from relevo.fsm.fault_kinds import GROUP_FAULT, TRACKER_FAULTS
-from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, Liveness
+from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, POLL_INTERVAL_S, Liveness
 from relevo.fsm.vrrp.states_and_inputs import ImmediateTakeover
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp_state import VrrpState
@@ -25,7 +27,7 @@ from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
-from relevo.wire.vrrp import PRIORITY_STOP
+from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
 PUBLISHED_S: Final = ECHO_TOLERANCE_S + 0.05
 """Longer than the round trip of a heartbeat that is on time."""
@@ -39,6 +41,18 @@ def has_given_up(router: Router) -> bool:
     if machine.state is VrrpState.FAULT:
         return True
     return machine.service_failed and machine.state in (VrrpState.MASTER, VrrpState.BACKUP)
+
+
+def select_successor(router: Router, others: list[PeerInstance], peer_count: int) -> str:
+    """Return the source of the backup that would win the election (RFC 9568 §6.4.3); empty unless every peer's status is known."""
+    if router.machine.state not in (VrrpState.LEAVING, VrrpState.HANDING_OVER):
+        return ""
+    if len(others) < peer_count or not all(other.peer.is_on_time for other in others):
+        return ""
+    candidates = [other.status for other in others if other.status.priority != PRIORITY_STOP]
+    if not candidates or any(status.master for status in candidates):
+        return ""
+    return max(candidates, key=lambda status: (status.priority, address_rank(status.source))).source
 
 
 class LastCandidate:
@@ -77,14 +91,23 @@ class LastCandidate:
 
     def _is_alone(self, router: Router, others: list[PeerInstance], now: float) -> bool:
         peer_count = len(self._context.configuration.directors.addresses) - 1
-        if not others or len(others) < peer_count:
+        if not others or len(others) < peer_count or _hears_other_router(router, others, now):
             return False
+        if master := next((other for other in others if _names_as_successor(other, router)), None):
+            return self._may_succeed(master, now)
         remaining = [other for other in others if not self._has_given_up(other, now)]
         if remaining and not _outranks_all(router, remaining, others):
             return False
-        if _hears_other_router(router, others, now):
-            return False
         return self._update.has_passed(self._candidate_since[router.instance.name] + PUBLISHED_S, now)
+
+    def _may_succeed(self, master: PeerInstance, now: float) -> bool:
+        """On a dedicated link, heartbeats do not show that this node's client network works. The advert with priority 0 does."""
+        if self._context.configuration.notifies_takeovers():
+            return False
+        if master.shares_path or master.has_resigned:
+            return True
+        self._update.has_passed(now + POLL_INTERVAL_S, now)  # test again then, because an advert alone causes no evaluation
+        return False
 
     def _has_given_up(self, other: PeerInstance, now: float) -> bool:
         if other.peer.liveness is Liveness.LOST:
@@ -110,6 +133,12 @@ def _is_candidate(router: Router) -> bool:
     if machine.state is not VrrpState.BACKUP or not router.opened:
         return False
     return preemption.can_serve and not (preemption.pending_tracker or preemption.refused_tracker)
+
+
+def _names_as_successor(other: PeerInstance, router: Router) -> bool:
+    machine = router.machine
+    is_followed = machine.master_address == other.status.source
+    return is_followed and other.peer.is_on_time and other.status.successor == machine.own_address
 
 
 def _outranks_all(router: Router, remaining: list[PeerInstance], others: list[PeerInstance]) -> bool:
