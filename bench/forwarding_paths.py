@@ -17,10 +17,10 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.attach import remove_filter
 from relevo.planes.ebpf.loader.map_sizes import Sizes
-from relevo.planes.ebpf.loader.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.registry import BPF_FILE_SYSTEM
 
-PIN = ROOT / "relevo" / "bench"
+PIN = BPF_FILE_SYSTEM / "relevo" / "bench"
 CONNECTIONS = 400_000
 
 

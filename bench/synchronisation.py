@@ -26,7 +26,7 @@ from relevo.lab.client import Client, Prober, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, plan_topology
 from relevo.model import Endpoint
-from relevo.model.service_table import SyncState
+from relevo.model.plane_state import SyncState
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "two-node-nat"
 WEB = Endpoint("192.168.6.240", 80)

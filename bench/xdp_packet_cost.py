@@ -30,11 +30,12 @@ from relevo.planes.ebpf.loader.libbpf import Object, read_object
 from relevo.planes.ebpf.loader.load_or_adopt import load
 from relevo.planes.ebpf.loader.loaded_instance import Instance
 from relevo.planes.ebpf.loader.map_sizes import Sizes
-from relevo.planes.ebpf.loader.pins import ROOT, remove_pins
+from relevo.planes.ebpf.loader.pins import remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.planes.ebpf.syscall import Map
+from relevo.planes.registry import BPF_FILE_SYSTEM
 
-PIN = ROOT / "relevo" / f"cost-{os.getpid()}"
+PIN = BPF_FILE_SYSTEM / "relevo" / f"cost-{os.getpid()}"
 REPEAT = 100_000
 ROUNDS = 21
 BATCH = 1000

@@ -26,7 +26,8 @@ from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.lab.namespaces import mount_private_bpffs
 from relevo.model import Endpoint
-from relevo.model.service_table import Flow, SyncRole, SyncState, TraceDecision
+from relevo.model.plane_state import SyncRole, SyncState
+from relevo.model.service_table import Flow, TraceDecision
 from relevo.model.snapshot import BalancerSnapshot
 from relevo.planes.ebpf.loader.pins import remove_pins
 from relevo.planes.registry import pin_directory

@@ -77,3 +77,11 @@ def escape_character(character: str) -> str:
     if re.match(f"{ESCAPED_BYTE}|{_SURROGATE}", character):
         code &= 0xFF
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
+
+
+def truncate(text: str, length: int) -> str:
+    """Truncate a text to ``length`` bytes of UTF-8, ending in an ellipsis if it was too long."""
+    content = text.encode(errors="replace")
+    if len(content) <= length:
+        return text
+    return f"{content[: length - 3].decode(errors='ignore')}…"  # the ellipsis takes three bytes

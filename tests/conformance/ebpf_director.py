@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from relevo.planes.ebpf.loader.pins import ROOT, remove_pins
+from relevo.planes.ebpf.loader.pins import remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.registry import BPF_FILE_SYSTEM
 from tests.blocking_plane import BlockingPlane
 from tests.conformance.host_setups import HostSetup
 from tests.conformance.selftest import SelftestNetwork
@@ -22,7 +23,7 @@ class Director(BlockingPlane):
     def __init__(self, topology: SelftestNetwork, path: Path | None = None) -> None:
         """If ``path`` is given, reuse the programs that are already loaded there."""
         if path is None:
-            path = ROOT / "relevo" / f"selftest-{os.getpid()}"
+            path = BPF_FILE_SYSTEM / "relevo" / f"selftest-{os.getpid()}"
             remove_pins(path)
         super().__init__(EbpfPlane(path, SMALL), topology)
         self.observe()
@@ -44,7 +45,7 @@ class Director(BlockingPlane):
 
 @pytest.fixture(scope="module")
 def loaded_programs() -> Iterator[Path]:
-    path = ROOT / "relevo" / f"hosts-{os.getpid()}"
+    path = BPF_FILE_SYSTEM / "relevo" / f"hosts-{os.getpid()}"
     remove_pins(path)
     yield path
     remove_pins(path)

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from relevo.cli import doctor
+from relevo.cli.doctor import data_planes
+from relevo.cli.doctor.command import doctor
 from relevo.host.running_kernel import netfilter_unavailable_reason
 from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.access_lists import AccessChange
@@ -59,8 +60,8 @@ def test_verifier_accepts_the_netfilter_program() -> None:
 @pytest.mark.slow
 def test_doctor_shows_why_the_netfilter_program_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(syscall, "NETFILTER_ATTACH", 0)
-    monkeypatch.setattr(doctor, "try_load", lambda: 0.0)
-    assert "the host's firewall: cannot load netfilter.bpf.o" in CliRunner().invoke(doctor.doctor, ["--load"]).output
+    monkeypatch.setattr(data_planes, "try_load", lambda: 0.0)
+    assert "the host's firewall: cannot load netfilter.bpf.o" in CliRunner().invoke(doctor, ["--load"]).output
 
 
 def test_each_datagram_of_a_batch_has_its_own_verdict(host: HostSetup) -> None:

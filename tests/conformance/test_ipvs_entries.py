@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from relevo.daemon.send_resets import ResetSender
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.extensions import Extension
+from relevo.model.plane_state import SyncRole
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -21,7 +22,6 @@ from relevo.model.service_table import (
     EditService,
     ServerEntry,
     ServiceEntry,
-    SyncRole,
     SyncTask,
 )
 from relevo.planes.ipvs import listing, unavailable_reason

@@ -22,8 +22,8 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.loader.map_sizes import Sizes
-from relevo.planes.ebpf.loader.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.registry import BPF_FILE_SYSTEM
 from relevo.wire.netlink.rtnetlink import NODAD
 from relevo.wire.netlink.traffic_control import INGRESS
 from tests.blocking_plane import BlockingPlane
@@ -163,7 +163,7 @@ class Plane(BlockingPlane):
     """A synchronous wrapper for an eBPF data plane in the director's namespace."""
 
     def __init__(self, network: DirectorNetwork, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> None:
-        self.path = ROOT / "relevo" / f"{name}-{os.getpid()}"  # parallel test processes share the BPF file system
+        self.path = BPF_FILE_SYSTEM / "relevo" / f"{name}-{os.getpid()}"  # parallel test processes share the BPF file system
         super().__init__(EbpfPlane(self.path, sizes, hooks=hooks), network)
 
     def serve(self, key: ServiceKey, *servers: ServerEntry, **fields: Any) -> None:

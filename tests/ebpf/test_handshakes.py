@@ -10,7 +10,8 @@ from scapy.layers.inet import ICMP, IP, TCP
 from scapy.packet import Packet
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, DeleteServer, Handshakes, ServerState
+from relevo.model.plane_state import Handshakes
+from relevo.model.service_table import AddServer, DeleteServer, ServerState
 from relevo.planes.ebpf.layout import ConnectionFlag, HandshakesValue, TcpState
 from relevo.planes.ebpf.ring_buffer import NotificationRing
 from relevo.planes.ebpf.shared_arrays import MmapArray

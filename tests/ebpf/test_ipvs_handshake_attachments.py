@@ -14,7 +14,7 @@ from scapy.layers.l2 import Dot1Q, Ether
 
 from relevo.host.sockets.raw_tcp import TTL
 from relevo.model import Endpoint, Forwarding, Protocol
-from relevo.model.service_table import ClientOutcomes, Handshakes
+from relevo.model.plane_state import ClientOutcomes, Handshakes
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.syscall import BPF_F_BEFORE, TCX_EGRESS, TCX_INGRESS
 from relevo.planes.ipvs.handshakes import attachments, observer

@@ -15,7 +15,7 @@ from scapy.layers.inet6 import ICMPv6DestUnreach, ICMPv6PacketTooBig
 from scapy.layers.l2 import GRE
 
 from relevo.model import Forwarding, Protocol
-from relevo.model.service_table import ClientOutcomes, Handshakes, Traffic
+from relevo.model.plane_state import ClientOutcomes, Handshakes, Traffic
 from relevo.planes.ebpf.loader import libbpf
 from relevo.planes.ipvs.handshakes import attachments, counters, maps, observer
 from relevo.planes.ipvs.handshakes.observer import HandshakeObserver, limitations

@@ -12,8 +12,9 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.layout import Connection, TcpState, packed, port_to_network
-from relevo.planes.ebpf.loader.pins import ROOT, remove_pins
+from relevo.planes.ebpf.loader.pins import remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.registry import BPF_FILE_SYSTEM
 from tests.ebpf.rig import SMALL
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
@@ -23,7 +24,7 @@ SERVER = Endpoint("10.0.0.11", 8080)
 @pytest.fixture
 def path(ebpf: None) -> Iterator[Path]:
     """An instance with one connection."""
-    directory = ROOT / "relevo" / f"layout-{os.getpid()}"
+    directory = BPF_FILE_SYSTEM / "relevo" / f"layout-{os.getpid()}"
     with_a_connection(directory)
     yield directory
     remove_pins(directory)

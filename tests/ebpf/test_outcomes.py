@@ -6,7 +6,7 @@ import pytest
 from scapy.layers.inet import TCP, UDP
 
 from relevo.model import Forwarding, Protocol
-from relevo.model.service_table import ClientOutcomes
+from relevo.model.plane_state import ClientOutcomes
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,

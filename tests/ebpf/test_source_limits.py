@@ -10,7 +10,8 @@ from scapy.packet import Packet
 
 from relevo.model import FloodProtectionSettings, Protocol
 from relevo.model.access_lists import AccessChange
-from relevo.model.service_table import EditService, LimitedSource, ServiceEntry
+from relevo.model.plane_state import LimitedSource
+from relevo.model.service_table import EditService, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
 from tests.ebpf.packets import CLIENT, REDIRECT, SERVER, SHOT, XDP_DROP, XDP_PASS, Director, datagram, families, syn

@@ -13,7 +13,8 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from relevo.model import FloodProtectionSettings, Forwarding, Protocol
-from relevo.model.service_table import EditService, FloodProtectionState, ServiceEntry
+from relevo.model.plane_state import FloodProtectionState
+from relevo.model.service_table import EditService, ServiceEntry
 from relevo.planes.ebpf import flood_protection
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.flood_protection import KEY_LIFETIME_S

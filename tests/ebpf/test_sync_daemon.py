@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from relevo.fsm.sync_states import StartSync
 from relevo.model import ServiceKey
-from relevo.model.service_table import SyncRole, SyncTask
+from relevo.model.plane_state import SyncRole
+from relevo.model.service_table import SyncTask
 from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState
 from relevo.planes.ebpf.sync import sync_export

@@ -19,8 +19,9 @@ from aiosmtpd.controller import Controller
 from msgspec.structs import replace
 
 from relevo.config import compile_text
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import NetworkCheck
+from relevo.model.server_states import Failure
 from relevo.wire import dns
 from tests.conftest import free_ports, program
 from tests.interop.keepalived_checks import keepalived_check_results, skip_without_ipvs

@@ -12,7 +12,7 @@ from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
-from relevo.model.service_table import SyncState
+from relevo.model.plane_state import SyncState
 from tests.conftest import program
 from tests.netns.conftest import example_with
 from tests.support.waiting import wait_until

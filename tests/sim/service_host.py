@@ -10,9 +10,10 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Check, Configuration
 from relevo.model.reload import Step
+from relevo.model.server_states import Failure
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -24,9 +25,8 @@ from relevo.model.service_table import (
     ServerState,
     ServiceState,
 )
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, StartProbe
-from relevo.node.balancer.inputs import BalancerState, ProbeFinished, UseConfiguration
+from relevo.node.balancer.inputs import BalancerState, CheckKey, ProbeFinished, UseConfiguration
 from relevo.node.balancer.table.reconciler import ObservedTable
 from relevo.node.recorder.record_balancer import BalancerRecorder
 from relevo.node.recorder.ring_buffer import SIZE

@@ -10,16 +10,18 @@ from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.daemon.balancer.writer_store import WriterStore
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride
+from relevo.model.plane_state import Traffic
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_table import Operation, Traffic
+from relevo.model.server_states import Failure
+from relevo.model.service_table import Operation
 from relevo.model.single_writer import WriterClaim
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, RememberWriters, StartProbe
 from relevo.node.balancer.inputs import (
     BalancerState,
+    CheckKey,
     CountersRead,
     Input,
     PeerWriters,

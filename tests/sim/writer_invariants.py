@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from relevo.fsm.check import Failure
 from relevo.model import Endpoint
+from relevo.model.server_states import Failure
 
 PRIMARY, REPLICA, STOPPED, SILENT, FULL = ROLES = (
     None,

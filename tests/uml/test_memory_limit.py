@@ -13,7 +13,7 @@ from relevo.planes.ebpf.control_calls import Outcome
 from relevo.planes.ebpf.layout import Connection, ConnectionFlag, TcpState
 from relevo.planes.ebpf.loader import load_or_adopt
 from relevo.planes.ebpf.loader.loaded_instance import Instance
-from relevo.planes.ebpf.loader.pins import ROOT
+from relevo.planes.registry import BPF_FILE_SYSTEM
 from tests.support.kernel import CommandResult
 from tests.support.waiting import wait_until
 
@@ -44,7 +44,7 @@ def main() -> None:
     Path("/run/relevo.conf").write_text(TEXT)
     daemon = subprocess.Popen(["sh", "-c", START, sys.executable])
     wait_until(lambda: "ebpf: lo: " in log.read_text(), LIMIT_S, "the programs are attached")
-    (build,) = ROOT.glob("relevo/*/programs-*")
+    (build,) = BPF_FILE_SYSTEM.glob("relevo/*/programs-*")
     maps, programs = load_or_adopt._opened_maps(build.parent / "maps"), load_or_adopt._pinned_programs(build)
     instance = Instance(build.parent, build.name, maps, programs, adopted=True)
     instance.connection_table = mock.Mock()  # only the daemon grows the table

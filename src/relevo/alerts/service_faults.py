@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from relevo.fsm.tracker_weights import evaluate
 from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
 from relevo.model.subject import Subject, SubjectKind
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import TrackerValues
 

@@ -14,9 +14,10 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from relevo import __version__
-from relevo.api.schema import RESPONSE_TYPES, RequestRefusal, _Request, changes, response_timeout_s
-from relevo.errors import ControlError, NoResponse, OutcomeUnknown
+from relevo.api.request import RequestRefusal, Status, _Request
+from relevo.errors import ControlError, NoResponse, OutcomeUnknown, RelevoError
 from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, is_locked, start_hint
+from relevo.model.snapshot import Snapshot
 
 A = TypeVar("A")
 RETRY_S: Final = 0.05
@@ -35,7 +36,7 @@ def send_request(run_dir: Path, request: _Request[A], timeout_s: float | None = 
     """Send a request and return the response. Raise ``ControlError`` if the request is rejected or times out."""
     raw = send_raw(run_dir / SOCKET_NAME, request, timeout_s)
     try:
-        response: A = _decode_response(raw, RESPONSE_TYPES[type(request)])
+        response: A = _decode_response(raw, request.response_type())
     except msgspec.MsgspecError as error:
         hint = "the daemon may be running a different release; restart it"
         raise ControlError(f"cannot decode the response from the daemon at {run_dir}: {error}", hint=hint) from error
@@ -61,11 +62,11 @@ def _decode_response(raw: bytes, response_type: Any) -> Any:
 
 def send_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -> bytes:
     """Send a request to the socket at ``path`` and return the raw response line."""
-    if changes(request) and not request.by:  # the daemon sees only the UID, which is root under sudo
+    if request.is_change and not request.by:  # the daemon sees only the UID, which is root under sudo
         from relevo.host.processes.calling_user import calling_user
 
         request = msgspec.structs.replace(request, by=calling_user().encode(errors="replace").decode())  # may not be UTF-8
-    limit = max(MIN_TIMEOUT_S, response_timeout_s(request) if timeout_s is None else timeout_s)
+    limit = max(MIN_TIMEOUT_S, request.response_timeout_s if timeout_s is None else timeout_s)
     is_sent = False
     with socket.socket(socket.AF_UNIX) as sock:
         try:
@@ -125,3 +126,15 @@ def _connect(sock: socket.socket, path: Path, limit_s: float) -> None:
         sock.connect(str(path))
     except BlockingIOError:
         raise TimeoutError from None
+
+
+NAMES_TIMEOUT_S: Final = 5.0
+"""Timeout in seconds for a snapshot that is needed only for the names in it."""
+
+
+def snapshot_for_names(run_dir: str | None) -> Snapshot | None:
+    """Return the snapshot, or ``None`` if it is unavailable: output without names must work even while a worker is hung."""
+    try:
+        return send_request(directory_of_daemon(run_dir), Status(), NAMES_TIMEOUT_S)
+    except RelevoError:
+        return None

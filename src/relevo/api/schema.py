@@ -6,66 +6,33 @@ in brackets after the request's base class, or a ``RequestRefusal``. Times endin
 Existing clients must keep working, so names are only ever added, and a new field has a default. A command is the ``tag`` of its
 class. Responses that the HTTP API returns also keep their class names, which appear in the OpenAPI document.
 
-A new command needs a class, an entry in ``Request``, and a handler in ``daemon.control.request_handlers``. Add it to ``changes``
-if it modifies state, to ``_SLOW_REQUESTS`` if it is slow, and to ``daemon.web.component`` if the web process may send it.
-"""
+A new command needs a class, an entry in ``Request``, and a handler in ``daemon.control.request_handlers``. Set ``is_change``
+if it modifies state, and ``response_timeout_s`` if it is slow. Add it to ``daemon.web.component`` if the web process may send it.
 
-from __future__ import annotations
+``request`` and ``event_requests`` define the requests of the most frequent commands, which then need not import this module.
+"""
 
 import enum
 from collections.abc import Sequence
-from typing import Any, Final, Generic, TypeVar, get_args
+from typing import Final, get_args
 
 import msgspec
 
-from relevo.errors import ControlError, DaemonInternalError, NoResponse, PartialReload, RelevoError, UnknownName
+from relevo.api.event_requests import EventList, Events  # noqa: F401
+from relevo.api.request import LISTING_TIMEOUT_S, LONG_TIMEOUT_S, RequestRefusal, Status, _Request  # noqa: F401
 from relevo.model import Endpoint, PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.cluster_commands import NodeResult
 from relevo.model.config_diff import Difference
 from relevo.model.path_check import PathResult
+from relevo.model.plane_state import SyncState
 from relevo.model.process import PlaneAtStop
 from relevo.model.reload import Consequence, Step
 from relevo.model.server_activity import ServerActivity
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState
 from relevo.model.service_table import Trace as PlaneTrace
-from relevo.model.snapshot import Snapshot
 from relevo.observe.event_history import Event
 from relevo.observe.sample_history import ChartSamples, Sample, SeriesKey
-
-A = TypeVar("A")
-
-
-_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoResponse, PartialReload, DaemonInternalError)}
-
-
-class RequestRefusal(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Response to a failed request. ``error`` is the message; ``kind`` is the error type, and later releases may add types."""
-
-    error: str = ""
-    kind: str = ""
-
-    @classmethod
-    def of(cls, error: RelevoError) -> RequestRefusal:
-        """Convert an error to a response."""
-        reason = f"{error} ({error.hint})" if error.hint else str(error)
-        return cls(reason, error.kind if isinstance(error, ControlError) else "")
-
-    def as_error(self) -> ControlError:
-        """Convert the response back to the error that the daemon raised."""
-        return _ERRORS.get(self.kind, ControlError)(self.error)
-
-
-class _Request(msgspec.Struct, Generic[A], frozen=True, kw_only=True, tag_field="command"):
-    """A request with a response of type ``A``. ``by`` identifies the caller in the log; the daemon adds the caller's UID."""
-
-    by: str = ""
-
-
-class Status(_Request[Snapshot], frozen=True, tag="status"):
-    """Return a snapshot of the daemon's state that is at most ``age_s`` seconds old."""
-
-    age_s: float = 0.0
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -112,12 +79,18 @@ class Reloaded(msgspec.Struct, frozen=True):
 class Reload(_Request[Reloaded], frozen=True, tag="reload"):
     """Reload the configuration file. One with a new error is rejected, unless ``force`` is set and the error is not fatal."""
 
+    is_change = True
+    response_timeout_s = LONG_TIMEOUT_S
+
     with_impact: bool = False
     force: bool = False
 
 
 class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
     """Roll back to the previously active configuration. The configuration file is not modified."""
+
+    is_change = True
+    response_timeout_s = LONG_TIMEOUT_S
 
     with_impact: bool = False
 
@@ -202,6 +175,9 @@ class VerifiedReload(_Request[Verification], frozen=True, tag="verifiedreload"):
     ``stage``. The ``absent`` addresses take no part, and only they may enter or leave ``directors``.
     """
 
+    is_change = True
+    response_timeout_s = LISTING_TIMEOUT_S + LONG_TIMEOUT_S
+
     all_nodes: bool = False
     wait: bool = False
     force: bool = False
@@ -217,12 +193,16 @@ class ClusterRollback(VerifiedReload, frozen=True, tag="clusterrollback"):
 class ReloadProgress(_Request[Verification], frozen=True, tag="reloadprogress"):
     """Return the state of a verified reload that this daemon has started. The plan may be large, and is needed only once."""
 
+    response_timeout_s = LONG_TIMEOUT_S
+
     change: int
     omits_plan: bool = False
 
 
 class ReloadDecision(_Request[Verification], frozen=True, tag="reloaddecision"):
     """Continue a verified reload that awaits the command or, with a ``refusal``, abort it for that reason."""
+
+    response_timeout_s = LONG_TIMEOUT_S
 
     change: int
     refusal: str = ""
@@ -263,6 +243,8 @@ class SharedFiles(msgspec.Struct, frozen=True):
 class PrepareCopy(_Request[SharedFiles], frozen=True, tag="preparecopy"):
     """List the files for ``relevo reload --copy``, unless a reload of all nodes would be refused before its trials."""
 
+    response_timeout_s = LONG_TIMEOUT_S
+
     force: bool = False
     absent: tuple[str, ...] = ()
 
@@ -289,12 +271,16 @@ class RolledBackFiles(msgspec.Struct, frozen=True):
 class ReadRolledBack(_Request[RolledBackFiles], frozen=True, tag="readrolledback"):
     """Return the texts and the prefix lists of the configuration that a rollback has restored."""
 
+    response_timeout_s = LONG_TIMEOUT_S
+
 
 class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
     """Perform a dry run of a reload with ``file`` (empty: the daemon's configuration file). Nothing is changed.
 
     With ``former``, plan a rollback (``reloadformer``) instead. With ``ask_checks``, run each new or changed health check once.
     """
+
+    response_timeout_s = LONG_TIMEOUT_S
 
     file: str = ""
     former: bool = False
@@ -310,6 +296,8 @@ class Stopping(Done, frozen=True):
 
 class Stop(_Request[Stopping], frozen=True, tag="stop"):
     """Stop the daemon gracefully. The response is sent when the shutdown begins."""
+
+    is_change = True
 
     plane: PlaneAtStop = PlaneAtStop.REMOVE
 
@@ -362,9 +350,15 @@ class ConnectionList(msgspec.Struct, frozen=True):
 class Connections(_Request[ConnectionList], frozen=True, tag="connections"):
     """List at most ``limit`` matching connections (0: all), or with ``drop`` terminate them."""
 
+    response_timeout_s = LISTING_TIMEOUT_S + LONG_TIMEOUT_S
+
     filter: ConnectionFilter = ConnectionFilter()
     limit: int = 0
     drop: bool = False
+
+    @property
+    def is_change(self) -> bool:
+        return self.drop
 
 
 class Access(_Request[AccessListSummary], frozen=True, tag="access"):
@@ -373,12 +367,18 @@ class Access(_Request[AccessListSummary], frozen=True, tag="access"):
     If any value is not a valid address or prefix, nothing is changed. ``keep`` and ``all_nodes`` are those of ``Server``.
     """
 
+    response_timeout_s = LONG_TIMEOUT_S
+
     deny: list[str] = []
     allow: list[str] = []
     forget: list[str] = []
     limit: int = 100
     keep: bool = True
     all_nodes: bool | None = False
+
+    @property
+    def is_change(self) -> bool:
+        return bool(self.deny or self.allow or self.forget)
 
 
 class TraceReport(msgspec.Struct, frozen=True):
@@ -393,6 +393,8 @@ class TraceReport(msgspec.Struct, frozen=True):
 class Trace(_Request[TraceReport], frozen=True, tag="trace"):
     """Return the real server that a new connection would be sent to, and why. No connection is opened."""
 
+    response_timeout_s = LISTING_TIMEOUT_S + LONG_TIMEOUT_S
+
     flow: Flow
 
 
@@ -404,6 +406,8 @@ class PathReport(msgspec.Struct, frozen=True):
 
 class CheckPaths(_Request[PathReport], frozen=True, tag="checkpaths"):
     """Send a SYN along the clients' path to each real server of these services, or of all services."""
+
+    response_timeout_s = LONG_TIMEOUT_S
 
     services: tuple[ServiceKey, ...] = ()
 
@@ -435,11 +439,17 @@ class Table(_Request[TableAnswer], frozen=True, tag="table"):
     A reload does not change services that were added manually.
     """
 
+    response_timeout_s = LONG_TIMEOUT_S
+
     operations: list[Operation] = []
     timeouts: PlaneTimeouts = PlaneTimeouts()
     zero: ServiceKey | None = None
     zero_all: bool = False
     show: bool = True
+
+    @property
+    def is_change(self) -> bool:
+        return bool(self.operations or self.zero or self.zero_all or self.timeouts != PlaneTimeouts())
 
 
 class MovedInstance(msgspec.Struct, frozen=True):
@@ -471,6 +481,9 @@ class FailoverResult(msgspec.Struct, frozen=True):
 
 class Failover(_Request[FailoverResult], frozen=True, tag="failover"):
     """Sync all connections, then fail an instance over to another node. With ``back``, allow preemption by priority again."""
+
+    is_change = True
+    response_timeout_s = LISTING_TIMEOUT_S + LONG_TIMEOUT_S
 
     instance: str
     """With ``keep`` or ``back``, an empty name stands for the whole node."""
@@ -506,6 +519,9 @@ class Server(_Request[ServersSet], frozen=True, tag="server"):
     selects all nodes if the configuration has both. If this node rejects the request, no node is changed.
     """
 
+    is_change = True
+    response_timeout_s = LONG_TIMEOUT_S
+
     service: str
     server: str
     mode: ServerMode
@@ -531,6 +547,8 @@ class PeerActivities(msgspec.Struct, frozen=True):
 class PeerActivity(_Request[PeerActivities], frozen=True, tag="peeractivity"):
     """Return the activity of real servers that were set to ``mode``, on the peers with these addresses."""
 
+    response_timeout_s = LONG_TIMEOUT_S
+
     service: str
     server: str
     mode: ServerMode
@@ -546,6 +564,8 @@ class AlertQueued(Done, frozen=True):
 
 class TestAlert(_Request[AlertQueued], frozen=True, tag="testalert"):
     """Send a test alert to verify delivery."""
+
+    is_change = True
 
     __test__ = False  # prevents collection by pytest
 
@@ -564,35 +584,7 @@ class SyncReport(msgspec.Struct, frozen=True):
 class Sync(_Request[SyncReport], frozen=True, tag="sync"):
     """Return the state of connection sync, with connection counts."""
 
-
-class EventList(msgspec.Struct, frozen=True):
-    """A list of events."""
-
-    started_at: float
-    """Start time of the daemon run that the event numbers belong to."""
-    events: list[Event] = []
-    """The events, oldest first."""
-
-
-class Events(_Request[EventList], frozen=True, tag="events"):
-    """Return the last ``limit`` events or, with ``after``, the first events that follow that number.
-
-    With ``wait_s``, the response is delayed until an event occurs or that many seconds (at most 60) have passed.
-
-    Each daemon run numbers its events from 1. A client that sends ``after`` therefore also sends the ``started_at`` of the
-    response that the number came from. If the daemon has restarted since then, ``after`` is ignored and the oldest events are
-    returned.
-
-    Without ``after``, ``since_at`` and ``until_at`` restrict the time range. If either is given, saved events of previous runs
-    come first, with the number 0.
-    """
-
-    after: int | None = None
-    started_at: float | None = None
-    limit: int = 1000
-    wait_s: float = 0.0
-    since_at: float | None = None
-    until_at: float | None = None
+    response_timeout_s = LONG_TIMEOUT_S
 
 
 class NodeEvents(msgspec.Struct, frozen=True):
@@ -611,6 +603,8 @@ class ClusterEventList(msgspec.Struct, frozen=True):
 class ClusterEvents(_Request[ClusterEventList], frozen=True, tag="clusterevents"):
     """Return the events of all ``directors``. The fields are those of ``Events``."""
 
+    response_timeout_s = LONG_TIMEOUT_S
+
     limit: int = 0
     since_at: float | None = None
     until_at: float | None = None
@@ -627,6 +621,8 @@ class EndedConnections(msgspec.Struct, frozen=True):
 class Watch(_Request[EndedConnections], frozen=True, tag="watch"):
     """Record ended connections for a minute, and return those after a previous ``position``, for ``relevo trace --watch``."""
 
+    response_timeout_s = LONG_TIMEOUT_S
+
     after: int | None = None
 
 
@@ -639,6 +635,8 @@ class Recording(msgspec.Struct, frozen=True):
 
 class Record(_Request[Recording], frozen=True, tag="record"):
     """Return a recording of the node's recent inputs and decisions."""
+
+    response_timeout_s = LONG_TIMEOUT_S
 
 
 class RateHistory(msgspec.Struct, frozen=True):
@@ -709,56 +707,6 @@ Request = (
     | TestAlert
 )
 
-RESPONSE_TYPES: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
-"""The response type of each request, from its base class: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
+RESPONSE_TYPES: Final = {request: request.response_type() for request in get_args(Request)}
 COMMANDS: Final = {request: str(request.__struct_config__.tag) for request in RESPONSE_TYPES}
 """The ``command`` of each request."""
-
-RESPONSE_TIMEOUT_S: Final = 5.0
-"""Default response timeout in seconds."""
-LONG_TIMEOUT_S: Final = 30.0
-"""Timeout in seconds for data plane requests and reloads: listing a million connections takes several seconds."""
-LISTING_TIMEOUT_S: Final = 120.0
-"""Timeout in seconds for work that lists the connections of IPVS, which takes quadratic time before Linux 6.14."""
-
-
-def changes(request: _Request[Any]) -> bool:
-    """Whether a request modifies state. Such requests are logged with the caller."""
-    match request:
-        case Connections(drop=drop):
-            return drop
-        case Access(deny=deny, allow=allow, forget=forget):
-            return bool(deny or allow or forget)
-        case Table():
-            return bool(request.operations or request.zero or request.zero_all or request.timeouts != PlaneTimeouts())
-        case _:
-            return isinstance(request, Reload | ReloadPrevious | VerifiedReload | Stop | Failover | Server | TestAlert)
-
-
-_SLOW_REQUESTS: Final = (
-    Watch,
-    Access,
-    CheckPaths,
-    Table,
-    Sync,
-    Reload,
-    ReloadPrevious,
-    ReloadProgress,
-    ReloadDecision,
-    PrepareCopy,
-    ReadRolledBack,
-    Plan,
-    Record,
-    Server,
-    ClusterEvents,
-    PeerActivity,
-)
-
-
-def response_timeout_s(request: _Request[Any]) -> float:
-    """Return the response timeout for a request, in seconds."""
-    if isinstance(request, Events):
-        return RESPONSE_TIMEOUT_S + request.wait_s
-    if isinstance(request, Connections | Trace | Failover | VerifiedReload):
-        return LISTING_TIMEOUT_S + LONG_TIMEOUT_S
-    return LONG_TIMEOUT_S if isinstance(request, _SLOW_REQUESTS) else RESPONSE_TIMEOUT_S

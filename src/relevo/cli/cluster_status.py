@@ -25,7 +25,7 @@ from relevo.cli.output import echo, json_of, state_text
 from relevo.errors import ControlError
 from relevo.model.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.non_utf8 import escape_unprintable
-from relevo.observe.explain import format_duration
+from relevo.observe.wording import format_duration
 
 EXIT_DIFFERENT = 1
 """Exit status if the nodes differ, or if one is unreachable or could not take over."""

@@ -8,7 +8,7 @@ import click
 
 from relevo.cli.output import echo
 from relevo.model.cluster_commands import NodeResult
-from relevo.reload.plan_text import pluralise
+from relevo.observe.wording import pluralise
 
 nodes_option = click.option(
     "--all-nodes/--local",

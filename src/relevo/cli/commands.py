@@ -22,7 +22,7 @@ GROUPS = {
     "Set up and run": {
         "init": ("relevo.cli.setup.command", "init", "Set up the first node of a new cluster."),
         "join": ("relevo.cli.setup.command", "join", "Set up another node with the token of relevo init."),
-        "doctor": ("relevo.cli.doctor", "doctor", "Check which data planes and features work on this host."),
+        "doctor": ("relevo.cli.doctor.command", "doctor", "Check which data planes and features work on this host."),
         "run": ("relevo.cli.run", "run", "Run the daemon in the foreground."),
         "stop": ("relevo.cli.stop", "stop", "Stop the daemon gracefully."),
     },

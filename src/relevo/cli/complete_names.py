@@ -7,17 +7,19 @@ they return no candidates and print no message, which would corrupt the line bei
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
-from click.shell_completion import CompletionItem
 
-from relevo.api import schema
 from relevo.api.client import send_request
+from relevo.api.request import Status
 from relevo.errors import RelevoError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.observe.resolve_names import resolve_services
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
 
 TIMEOUT_S: Final = 2.0
 """Timeout in seconds for the daemon's reply during Tab completion."""
@@ -45,13 +47,15 @@ def any_name(context: click.Context, _: click.Parameter, incomplete: str) -> lis
 
 def name_or_file(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str] | list[CompletionItem]:
     """Complete any name, and fall back to the shell's file completion if none matches."""
+    from click.shell_completion import CompletionItem
+
     return any_name(context, parameter, incomplete) or [CompletionItem(incomplete, type="file")]
 
 
 def _complete(context: click.Context, incomplete: str, names_in: Callable[[Snapshot], Iterable[str]]) -> list[str]:
     run_dir = context.params.get("run_dir")  # click has parsed the line only up to the cursor
     try:
-        snapshot = send_request(directory_of_daemon(run_dir), schema.Status(), TIMEOUT_S)
+        snapshot = send_request(directory_of_daemon(run_dir), Status(), TIMEOUT_S)
     except RelevoError:
         return []
     return sorted({name for name in names_in(snapshot) if name.startswith(incomplete)})

@@ -10,8 +10,8 @@ import click
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.api.client import request_daemon
-from relevo.cli.endpoint_args import EndpointType, services_for, snapshot_for_names
+from relevo.api.client import request_daemon, snapshot_for_names
+from relevo.cli.endpoint_args import EndpointType, services_for
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import aligned, echo, json_of
 from relevo.model import Endpoint, Protocol

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from typing import Any
 
 import click
 
-from relevo.api import schema
-from relevo.api.client import request_daemon, send_request
-from relevo.errors import RelevoError
-from relevo.host.files.run_dir import directory_of_daemon
+from relevo.api.client import request_daemon
+from relevo.api.request import Status
 from relevo.model.service_names import normalise
-from relevo.model.snapshot import ServiceSnapshot, Snapshot
+from relevo.model.snapshot import ServiceSnapshot
 from relevo.observe.connection_filters import EndpointArg, parse_endpoint
 from relevo.observe.resolve_names import resolve_services
-
-NAMES_TIMEOUT_S: Final = 5.0
-"""Timeout in seconds for a snapshot that is needed only for the names in it."""
 
 
 class EndpointType(click.ParamType[EndpointArg | str]):
@@ -55,12 +50,4 @@ def mark_of(virtual: EndpointArg | str, run_dir: str | None) -> int:
 def services_for(run_dir: str | None, *arguments: object) -> tuple[ServiceSnapshot, ...]:
     """Return the running services if one of the arguments is a name. Addresses need no request."""
     has_name = any(isinstance(argument, str) for argument in arguments)
-    return request_daemon(run_dir, schema.Status()).require("balancer").balancer.services if has_name else ()
-
-
-def snapshot_for_names(run_dir: str | None) -> Snapshot | None:
-    """Return the snapshot, or ``None`` if it is unavailable: output without names must work even while a worker is hung."""
-    try:
-        return send_request(directory_of_daemon(run_dir), schema.Status(), NAMES_TIMEOUT_S)
-    except RelevoError:
-        return None
+    return request_daemon(run_dir, Status()).require("balancer").balancer.services if has_name else ()

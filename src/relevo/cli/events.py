@@ -10,15 +10,14 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 import msgspec
 
-from relevo.api import schema
-from relevo.api.client import request_daemon
+from relevo.api.client import request_daemon, snapshot_for_names
+from relevo.api.event_requests import EventList, Events
 from relevo.cli import complete_names
-from relevo.cli.endpoint_args import snapshot_for_names
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of, state_text
 from relevo.errors import ControlError
@@ -26,6 +25,9 @@ from relevo.observe.event_history import Event, EventKind
 from relevo.observe.parse_time import period
 from relevo.observe.resolve_names import SubjectNames
 from relevo.observe.snapshot_filter import event_filter, event_label
+
+if TYPE_CHECKING:
+    from relevo.api.schema import NodeEvents
 
 DEFAULT_LINES: Final = 100
 """Default number of events to print if no time range is given."""
@@ -83,14 +85,16 @@ def events(
     if follow and (until or all_nodes):
         raise click.UsageError(f"--follow cannot be combined with {'--until' if until else '--all-nodes'}")
     # Fetch all events of the period, because the names are filtered here.
-    request = schema.Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
+    request = Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
     if lines is None:
         lines = 0 if since or until else DEFAULT_LINES
     snapshot = snapshot_for_names(run_dir) if names or not as_json else None
     matches, labels = event_filter(snapshot, names, kinds), SubjectNames(snapshot or ())
     if all_nodes:
+        from relevo.api.schema import ClusterEvents
+
         limit = 0 if names or kinds else lines
-        nodes = request_daemon(run_dir, schema.ClusterEvents(limit, request.since_at, request.until_at)).nodes
+        nodes = request_daemon(run_dir, ClusterEvents(limit, request.since_at, request.until_at)).nodes
         _print_merged(nodes, matches, lines, None if as_json else labels)
         sys.exit(int(any(each.node.error for each in nodes)))
     for batch in _events(run_dir, request, follow):
@@ -100,9 +104,7 @@ def events(
         lines = 0  # the limit applies only to past events
 
 
-def _print_merged(
-    nodes: Sequence[schema.NodeEvents], matches: Callable[[Event], bool], lines: int, labels: SubjectNames | None
-) -> None:
+def _print_merged(nodes: Sequence[NodeEvents], matches: Callable[[Event], bool], lines: int, labels: SubjectNames | None) -> None:
     """Print the last events of all nodes in time order, as JSON if there are no ``labels``. Then name the missing nodes."""
     names = [each.node.name for each in nodes]
     merged = [
@@ -121,7 +123,7 @@ def _print_merged(
             echo(f"relevo: the events of {each.node.describe_node()} are missing: {each.node.error}", err=True)
 
 
-def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
+def _events(run_dir: str | None, request: Events, follow: bool) -> Iterator[Sequence[Event]]:
     """Yield the stored events and, with ``follow``, new events indefinitely."""
     reply = request_daemon(run_dir, request)
     last = 0  # the number of the last event received
@@ -130,10 +132,10 @@ def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterat
         last = reply.events[-1].number if reply.events else last
         if not follow:
             return
-        reply = _request_with_retry(run_dir, schema.Events(after=last, started_at=reply.started_at, wait_s=WAIT_S))
+        reply = _request_with_retry(run_dir, Events(after=last, started_at=reply.started_at, wait_s=WAIT_S))
 
 
-def _request_with_retry(run_dir: str | None, request: schema.Events) -> schema.EventList:
+def _request_with_retry(run_dir: str | None, request: Events) -> EventList:
     """Send a request. If the daemon has exited, retry until a new one replies."""
     try:
         return request_daemon(run_dir, request)

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 def main() -> None:
     """Run the command. Errors are printed as a message and a hint, never as a traceback."""
+    gc.disable()  # commands are too short-lived to need it; the daemon and the lab enable it again
     if sys.argv[1:2] == ["run"]:
         _fork_for_daemon(sys.argv[2:])
-    gc.disable()  # commands are too short-lived to need it; the lab enables it again
     from relevo.cli.commands import run
     from relevo.cli.output import echo, echo_error, install_encoding_fallback
     from relevo.errors import RelevoError
@@ -45,6 +45,7 @@ def main() -> None:
         if isinstance(end.code, int):
             _exit_fast(end.code)
         raise  # Python prints the message
+    _exit_fast(0)
 
 
 def _fork_for_daemon(words: list[str]) -> None:

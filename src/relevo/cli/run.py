@@ -14,7 +14,6 @@ import click
 from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo, echo_error
 from relevo.daemon.config.reader_process import load_in_child
-from relevo.daemon.config.rejected_file import was_rejected
 from relevo.daemon.launch import Start, send_to_daemon
 from relevo.daemon.options import Options
 from relevo.errors import ConfigurationError
@@ -62,7 +61,10 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         config_id=config_id,
         notes=fallback_warnings(state_dir),
     )
-    if loaded.blocking and not was_rejected(options, loaded):
-        echo(f"relevo: not started: {loaded.blocking}", err=True)
-        sys.exit(loaded.status)
+    if loaded.blocking:
+        from relevo.daemon.config.rejected_file import was_rejected  # it imports asyncio
+
+        if not was_rejected(options, loaded):
+            echo(f"relevo: not started: {loaded.blocking}", err=True)
+            sys.exit(loaded.status)
     send_to_daemon(Start(options, loaded.configuration, texts=loaded.texts))

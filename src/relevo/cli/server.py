@@ -9,10 +9,9 @@ from typing import Final
 import click
 
 from relevo.api import schema
-from relevo.api.client import request_daemon
+from relevo.api.client import request_daemon, snapshot_for_names
 from relevo.cli import complete_names
 from relevo.cli.command_scope import keep_option, nodes_option, print_results
-from relevo.cli.endpoint_args import snapshot_for_names
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
@@ -22,7 +21,7 @@ from relevo.model.service_names import labelled, logged_subject
 from relevo.observe.remaining_capacity import has_peers, remaining
 from relevo.observe.resolve_names import SubjectNames
 from relevo.observe.server_activity import ActivityReader
-from relevo.reload.plan_text import pluralise
+from relevo.observe.wording import pluralise
 
 POLL_S: Final = 0.5
 IDLE_S: Final = 5.0

@@ -16,7 +16,7 @@ from typing import Final
 import click
 
 from relevo.cli.output import aligned, state_text
-from relevo.model.service_table import SyncRole, SyncState
+from relevo.model.plane_state import SyncRole, SyncState
 from relevo.model.snapshot import Snapshot
 from relevo.non_utf8 import escape_unprintable
 from relevo.observe.cluster_nodes import Node, Role, cluster_nodes

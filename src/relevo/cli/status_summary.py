@@ -10,9 +10,9 @@ from relevo.cli.traffic_text import node_lines
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Level
 from relevo.model.snapshot import InstanceSnapshot, Snapshot
-from relevo.observe.explain import format_duration
 from relevo.observe.health import NodeHealth
 from relevo.observe.problem_grouping import truncate_fairly
+from relevo.observe.wording import format_duration
 
 EXIT_STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
 """Exit statuses; 1 means that the daemon does not respond, and 2 is a usage error."""

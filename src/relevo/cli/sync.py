@@ -21,7 +21,7 @@ from relevo.api.client import request_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.service_table import SyncRole, SyncState
+from relevo.model.plane_state import SyncRole, SyncState
 
 
 @click.group()

@@ -26,10 +26,10 @@ import click
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.api.client import request_daemon
+from relevo.api.client import request_daemon, snapshot_for_names
 from relevo.api.schema import TraceReport
 from relevo.cli.connections import labelled_endpoints
-from relevo.cli.endpoint_args import EndpointType, mark_of, services_for, snapshot_for_names
+from relevo.cli.endpoint_args import EndpointType, mark_of, services_for
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.daemon.connection_log.records import Record, decode

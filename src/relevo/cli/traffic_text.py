@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from relevo.model.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
-from relevo.observe.limit_usage import RESOURCE_LABELS
+from relevo.observe.wording import RESOURCE_LABELS
 
 
 def format_size(count: float) -> str:

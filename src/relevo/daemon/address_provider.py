@@ -19,11 +19,11 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.host.processes.run_command import CommandResult, Outcome, not_started, run_with_last_line
 from relevo.host.processes.script_security import prepare
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.readiness import Attachment, AttachmentChanged
+from relevo.model.readiness import MAX_NAME, Attachment, AttachmentChanged
 from relevo.model.subject import SubjectKind, owners
 from relevo.model.vrrp import AddressProvider
-from relevo.node.cluster.hello import MAX_NAME, truncate
 from relevo.node.vrrp.effects import InstanceChanged, SecondMasterEnded
+from relevo.non_utf8 import truncate
 from relevo.severity import Severity
 
 STARTS_AT_ONCE: Final = 4

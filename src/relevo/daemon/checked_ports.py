@@ -17,10 +17,10 @@ from msgspec.structs import replace
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
 from relevo.errors import HostError
-from relevo.firewall.host_readiness import find_route
 from relevo.firewall.service_connections import REMOTE_CLIENTS, ServiceConnections
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.host.network.listening_ports import listening_endpoints
+from relevo.host.network.route_lookup import find_route
 from relevo.host.network.sysctl import read_value
 from relevo.model import Configuration, Endpoint, ServiceKey
 from relevo.model.plane_name import PlaneName

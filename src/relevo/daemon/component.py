@@ -14,22 +14,19 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from importlib import import_module
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
-
-import msgspec
 
 from relevo.alerts.log_output import Journal
 from relevo.api.schema import Plan, Reloaded, ReloadPlan
 from relevo.daemon.clock import Clock
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.config.load_protocol import LoadResult, Source
 from relevo.daemon.config.rollback_store import PreviousConfiguration, RollbackStore
 from relevo.daemon.control.history_store import HistoryStore
 from relevo.daemon.internal_errors import InternalErrors, StatusSources
 from relevo.daemon.ipc_messages import ReloadSteps
 from relevo.daemon.options import Options, apply_options
-from relevo.daemon.sandbox import Role
 from relevo.daemon.state_store import StateStore
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
@@ -110,39 +107,6 @@ class Component:
         A key ``section.field`` sets one field in the section of another component.
         """
         return {}
-
-
-class ComponentSpec(msgspec.Struct, frozen=True):
-    """Describes a component before it is created."""
-
-    name: str
-    factory: Callable[[Daemon], Component]
-    needed: Callable[[Configuration, str], bool] | None = None
-    """Whether a configuration, on the named data plane, needs the component. The component is created when this is first true. If
-    ``needed`` is ``None``, every daemon creates the component at its start.
-    """
-    roles: tuple[Role, ...] = ()
-    """The users and privileges of the component's processes."""
-    always: bool = False
-    """Create the component at the start even if its worker is not needed yet, so that it can keep state for a later worker."""
-    augments: bool = False
-    """The component overrides ``augment``. A dry run may create and discard one, so its constructor must open nothing."""
-
-
-def has_virtual_servers(configuration: Configuration, _plane: str) -> bool:
-    """A value for ``ComponentSpec.needed``."""
-    return bool(configuration.virtual_servers)
-
-
-def lazy_factory(name: str) -> Callable[[Daemon], Component]:
-    """Return a ``ComponentSpec.factory`` for ``module:class`` that imports the module only when called, to save memory."""
-
-    def make(daemon: Daemon) -> Component:
-        module, _, kind = name.partition(":")
-        component: Component = getattr(import_module(module), kind)(daemon)
-        return component
-
-    return make
 
 
 class Daemon:

@@ -34,61 +34,49 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.daemon import balancer, bgp, checker, connection_log, dbus, discovery, local_connections, mail, proxy, snmp, vrrp, web
-from relevo.daemon.cluster.keys import ClusterKeys
-from relevo.daemon.cluster.publish_digests import DigestPublisher
-from relevo.daemon.component import ComponentSpec, has_virtual_servers, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec, has_virtual_servers
 from relevo.daemon.config.compiler_process import COMPILER
-from relevo.daemon.config.scheduled_reload import ScheduledReload
-from relevo.daemon.control.component import ControlComponent
-from relevo.daemon.control.event_persistence import EventPersistence
-from relevo.daemon.control.provider_failover import ADDRESS_PROVIDERS
-from relevo.daemon.control.signal_dumps import DumpsComponent
-from relevo.daemon.host_setup import EchoRequests, LocalIgmpReports, Paths
-from relevo.daemon.mail.component import AlertsComponent
-from relevo.daemon.no_accept import Firewall
-from relevo.daemon.pid_files import PidFiles
-from relevo.daemon.plane_cleanup import PlaneCleanup
-from relevo.daemon.publish_problems import ProblemsComponent
-from relevo.daemon.reload.component import VerifiedReloads
 from relevo.daemon.sandbox import Role, supervisor_capabilities
-from relevo.daemon.startup_scripts import StartupScripts
-from relevo.daemon.trackers import TrackersComponent
 from relevo.model.subnet_interface import vip_of_pending
 
 
 def _for_virtual_servers(name: str, component: str) -> ComponentSpec:
-    return ComponentSpec(name, lazy_factory(component), needed=has_virtual_servers)
+    return ComponentSpec(name, component, needed=has_virtual_servers)
 
 
 COMPONENTS: Final = (
-    ComponentSpec("PID files", PidFiles),
-    ComponentSpec("control socket", ControlComponent),  # rejects a second daemon early; keeps responding while the others stop
-    ComponentSpec("paths", Paths),  # before any script runs
-    ComponentSpec("scripts", StartupScripts),  # startup_script runs before the others start, shutdown_script after they stop
-    ComponentSpec("events", EventPersistence),  # the VRRP component needs the events that previous daemons stored
-    ComponentSpec("dumps", DumpsComponent),
-    ComponentSpec("alerts", AlertsComponent, roles=(mail.ROLE,)),  # also sends the alerts that the others raise while stopping
-    ComponentSpec("scheduled reload", ScheduledReload),
-    ComponentSpec("verified reloads", VerifiedReloads),
-    ComponentSpec("data plane cleanup", PlaneCleanup),  # before all that change sysctls or the data plane
-    ComponentSpec("membership reports", LocalIgmpReports),
-    ComponentSpec("echo requests", EchoRequests),
-    ComponentSpec("firewall", Firewall),  # its rules must stay until their VIPs are removed
-    _for_virtual_servers("protection", "relevo.daemon.protection_problems:ProtectionProblems"),
-    _for_virtual_servers("connection tracking", "relevo.daemon.conntrack_monitor:ConntrackMonitor"),
-    ComponentSpec("trackers", TrackersComponent),  # the balancer and VRRP processes start with its values
+    ComponentSpec("PID files", ".pid_files:PidFiles"),
+    # It rejects a second daemon early, and keeps responding while the others stop.
+    ComponentSpec("control socket", ".control.component:ControlComponent"),
+    ComponentSpec("paths", ".host_setup:Paths"),  # before any script runs
+    # The startup_script runs before the others start, shutdown_script after they stop.
+    ComponentSpec("scripts", ".startup_scripts:StartupScripts"),
+    # The VRRP component needs the events that previous daemons stored.
+    ComponentSpec("events", ".control.event_persistence:EventPersistence"),
+    ComponentSpec("dumps", ".control.signal_dumps:DumpsComponent"),
+    # It also sends the alerts that the others raise while stopping.
+    ComponentSpec("alerts", ".mail.component:AlertsComponent", roles=(mail.ROLE,)),
+    ComponentSpec("scheduled reload", ".config.scheduled_reload:ScheduledReload"),
+    ComponentSpec("verified reloads", ".reload.component:VerifiedReloads"),
+    ComponentSpec("data plane cleanup", ".plane_cleanup:PlaneCleanup"),  # before all that change sysctls or the data plane
+    ComponentSpec("membership reports", ".host_setup:LocalIgmpReports"),
+    ComponentSpec("echo requests", ".host_setup:EchoRequests"),
+    ComponentSpec("firewall", ".no_accept:Firewall"),  # its rules must stay until their VIPs are removed
+    _for_virtual_servers("protection", ".protection_problems:ProtectionProblems"),
+    _for_virtual_servers("connection tracking", ".conntrack_monitor:ConntrackMonitor"),
+    ComponentSpec("trackers", ".trackers:TrackersComponent"),  # the balancer and VRRP processes start with its values
     checker.ENTRY,
-    ComponentSpec("keys", ClusterKeys),  # the balancer and VRRP processes receive them
+    ComponentSpec("keys", ".cluster.keys:ClusterKeys"),  # the balancer and VRRP processes receive them
     dbus.ENTRY,  # stops after the VRRP process, whose last states it signals
     snmp.ENTRY,  # stops after the VRRP and balancer processes, whose last traps it sends
     web.ENTRY,
     connection_log.ENTRY,  # stops after the proxy, whose last connections it logs
     proxy.ENTRY,  # the balancer fills the proxy's table, and empties it at the stop
     balancer.ENTRY,  # services stop after the VIPs are released: until a peer has them, clients still come here
-    _for_virtual_servers("firewall monitor", "relevo.daemon.firewall_monitor:FirewallMonitor"),
+    _for_virtual_servers("firewall monitor", ".firewall_monitor:FirewallMonitor"),
     ComponentSpec(
         "checked ports",
-        lazy_factory("relevo.daemon.checked_ports:CheckedPorts"),
+        ".checked_ports:CheckedPorts",
         needed=lambda configuration, _: bool(configuration.global_defs.directors and configuration.checked_ports()),
     ),
     local_connections.IDLE_ENTRY,
@@ -96,15 +84,17 @@ COMPONENTS: Final = (
     vrrp.ENTRY,
     ComponentSpec(
         "pending interfaces",
-        lazy_factory("relevo.daemon.config.pending_interfaces:PendingInterfaces"),
+        ".config.pending_interfaces:PendingInterfaces",
         needed=lambda configuration, _: any(vip_of_pending(instance.interface) for instance in configuration.vrrp_instances),
     ),
-    ADDRESS_PROVIDERS,
-    ComponentSpec("section digests", DigestPublisher),  # after the keys and the overrides have been loaded
-    _for_virtual_servers("peer overrides", "relevo.daemon.cluster.peer_overrides:PeerOverrides"),
+    vrrp.ADDRESS_PROVIDERS,
+    # It starts after the keys and the overrides have been loaded.
+    ComponentSpec("section digests", ".cluster.publish_digests:DigestPublisher"),
+    _for_virtual_servers("peer overrides", ".cluster.peer_overrides:PeerOverrides"),
     discovery.ENTRY,
     bgp.ENTRY,  # routes are withdrawn before their services stop
-    ComponentSpec("problems", ProblemsComponent),  # last: its snapshot includes problems that the others raise during theirs
+    # It is last, because its snapshot includes problems that the others raise during theirs.
+    ComponentSpec("problems", ".publish_problems:ProblemsComponent"),
 )
 
 # The compiler belongs to no component: it runs only while a configuration is read.

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.daemon.config.load_protocol import SourceFiles
 from relevo.daemon.config.reader_process import read_to_end
@@ -39,6 +40,9 @@ class Start(msgspec.Struct, frozen=True):
     background: bool = False
     core_dumps: bool = False
     texts: SourceFiles = msgspec.field(default_factory=SourceFiles)
+    archive: release_archive.Contents | None = None
+    """The descriptor of the archive accompanies the first byte of the message."""
+    archive_error: str = ""
 
 
 def _encode_path(value: Any) -> str:  # msgspec does not support paths
@@ -74,8 +78,18 @@ def fork_parser(program: str) -> None:
 def send_to_daemon(start: Start) -> NoReturn:
     """Send the start message to the parent, and exit this child."""
     assert _daemon is not None, "fork_parser() must be called first"
+    descriptors = []
+    try:
+        descriptor, contents = release_archive.create()  # here, because the parent is still importing
+    except OSError as error:
+        start = replace(start, archive_error=error.strerror or str(error))
+    else:
+        start = replace(start, archive=contents)
+        descriptors.append(descriptor)
+    message = msgspec.msgpack.encode(start, enc_hook=_encode_path)
     with contextlib.suppress(BrokenPipeError):  # the parent was killed meanwhile
-        _daemon.sendall(msgspec.msgpack.encode(start, enc_hook=_encode_path))
+        socket.send_fds(_daemon, [message[:1]], descriptors)
+        _daemon.sendall(memoryview(message)[1:])
     sys.stdout.flush()
     sys.stderr.flush()
     os._exit(os.EX_OK)
@@ -83,27 +97,25 @@ def send_to_daemon(start: Start) -> NoReturn:
 
 def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C until the supervisor has its handler
-    archive_error = ""
-    try:
-        release_archive.create()  # before the imports, for which Python would otherwise keep a listing of each directory
-    except OSError as error:
-        archive_error = error.strerror or str(error)
     from relevo.daemon.supervisor import run
 
-    data = read_to_end(sock)
+    first_byte, descriptors, _, _ = socket.recv_fds(sock, 1, 1)
+    data = first_byte + read_to_end(sock)
     sock.close()
     _, status = os.waitpid(child, 0)
     if not data:
         _exit_like(os.waitstatus_to_exitcode(status))
     start = msgspec.msgpack.decode(data, type=Start, dec_hook=_decode_path)
     del data  # free it, because this function runs as long as the daemon
+    if start.archive is not None:
+        release_archive.use(descriptors[0], start.archive)
     if start.core_dumps:
         _, hard = resource.getrlimit(resource.RLIMIT_CORE)
         resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
     report_start = _daemonise() if start.background else _report_in_foreground  # forks: before the event loop
     try:
         options = lock_directories(start.options)
-        sys.exit(run(options, start.configuration, start.texts, lambda: report_start("", os.EX_OK), archive_error))
+        sys.exit(run(options, start.configuration, start.texts, lambda: report_start("", os.EX_OK), start.archive_error))
     except RelevoError as error:
         hint = f"  hint: {error.hint}\n" if error.hint else ""
         report_start(f"{program}: {error}\n{hint}", EXIT_FAILED)

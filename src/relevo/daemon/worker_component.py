@@ -26,7 +26,8 @@ import msgspec
 
 from relevo.daemon.child_process import Process, wait_for_exit
 from relevo.daemon.clock import is_set_within
-from relevo.daemon.component import Component, ComponentSpec, Daemon
+from relevo.daemon.component import Component, Daemon
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.control.signal_dumps import DumpSignalPipe
 from relevo.daemon.ipc_messages import Ready, SnapshotFailed, Stop, TakeSnapshot
 from relevo.daemon.watchdog import Watchdog
@@ -36,8 +37,9 @@ from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_
 from relevo.fsm.tracebacks import describe_exception
 from relevo.host.processes import systemd
 from relevo.host.processes.fork import describe_exit
+from relevo.model.active_problem import process_label
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
-from relevo.model.process import PlaneAtStop, process_label
+from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.snapshot import WorkerSnapshot
 from relevo.observe.event_history import EventKind, EventState

@@ -7,26 +7,20 @@ may change any of these settings at a takeover, so the obstacles of a backup tha
 from __future__ import annotations
 
 import contextlib
-import errno
 import functools
 import socket
 from collections.abc import Callable, Sequence, Set
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from typing import Final
 
 from relevo.firewall.conflicts import Conflict, Effect
 from relevo.firewall.service_connections import REMOTE_CLIENTS
-from relevo.host.network.route_lookup import route_to
+from relevo.host.network.route_lookup import find_route, route_to
 from relevo.model import Configuration, ServiceKey, VirtualServer
 from relevo.model.path_check import forwarding_sysctl, is_active
 from relevo.model.plane_name import PlaneName
 from relevo.model.readiness import HostReadiness
 from relevo.model.service_table import TRANSLATING
-from relevo.wire.netlink.rtnetlink_routes import SelectedRoute
-
-_NO_ROUTE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES)
-"""The results without a route, and with one of type unreachable, blackhole or prohibit."""
 
 
 def evaluate_host(
@@ -124,15 +118,6 @@ class _Routes:
 
 def _translates(service: VirtualServer) -> bool:
     return all(server.forwarding in TRANSLATING for server in service.real_servers)
-
-
-def find_route(address: str) -> SelectedRoute | None:
-    try:
-        return route_to(address)
-    except OSError as error:
-        if error.errno not in _NO_ROUTE:
-            raise
-    return None
 
 
 def is_forwarding_off_for(server: str) -> bool:

@@ -33,7 +33,7 @@ from relevo.errors import HostError
 from relevo.host.network.netlink import NETFILTER, NetlinkSocket
 from relevo.host.processes.script_security import DEFAULT_PATH
 from relevo.model.configuration import Firewall
-from relevo.model.services import ServiceKey
+from relevo.model.endpoint import ServiceKey
 from relevo.wire.firewall import nftables_changes, nftables_marks
 
 TIMEOUT_S: Final = 10.0

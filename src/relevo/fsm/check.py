@@ -21,6 +21,7 @@ import msgspec
 from relevo.fsm.base import Rule, Table, find_rule
 from relevo.model.checks import CheckTiming
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.server_states import Failure
 from relevo.model.tls import Certificate
 
 LOCAL_RETRY_S: Final = 1.0
@@ -47,36 +48,6 @@ class Symbol(enum.StrEnum):
     FAILED = "failed"
     NOT_RUN = "not_run"
     DUE = "due"
-
-
-class Failure(enum.StrEnum):
-    """Why a probe failed. The values appear in metrics and status, and must not change."""
-
-    CONNECTION_REFUSED = "connection refused"
-    TIMEOUT = "timeout"
-    UNREACHABLE = "unreachable"
-    CONNECTION_RESET = "connection reset"
-    TLS = "tls"
-    NOT_HTTP = "not http"
-    STATUS = "status"
-    DIGEST = "digest"
-    REGEX = "regex"
-    TOO_LARGE = "too large"
-    WRONG_REPLY = "wrong reply"
-    SCRIPT_FAILED = "script failed"
-    NUMBER_IN_A_FILE = "number in a file"
-    BFD_SESSION = "bfd session"
-    AGENT_SAYS = "agent says"
-    LOGIN_FAILED = "login failed"
-    UNAVAILABLE = "unavailable"
-    """The server responds, but is full, paused or offline. Its established sessions may still work."""
-    WRONG_ROLE = "wrong role"
-    RESTARTED = "restarted"
-    """The server would pass, but has restarted since the previous probe, and may have lost its data."""
-    QUERY_FAILED = "query failed"
-    LOCAL_ERROR = "local error"
-    RECOVERING = "recovering"
-    """Not the result of a probe: it restores a check that has passed fewer than ``rise`` times."""
 
 
 class Cause(enum.Enum):

@@ -22,11 +22,11 @@ import enum
 import math
 from typing import Final
 
-from relevo.fsm.check import Failure
 from relevo.fsm.heartbeat import HEARTBEAT_INTERVAL_S
 from relevo.fsm.vrrp import timers
 from relevo.model import VrrpInstance
 from relevo.model.configuration import HEARTBEAT_TIMEOUT_S, Directors
+from relevo.model.server_states import Failure
 
 
 class Evidence(enum.Enum):

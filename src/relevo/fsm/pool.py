@@ -29,7 +29,7 @@ import msgspec
 
 from relevo.fsm import block_quorums
 from relevo.fsm.base import Rule, Table, earliest, find_rule, ignored
-from relevo.fsm.check import Cause, Failure, Weight
+from relevo.fsm.check import Cause, Weight
 from relevo.fsm.events import (
     BlockQuorumChanged,
     FailoverChanged,
@@ -47,6 +47,7 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.reload import CheckName
 from relevo.model.scheduling import ANY_HASH, has_trait
+from relevo.model.server_states import Failure
 from relevo.model.service_table import Desired
 from relevo.model.single_writer import WriterChoice
 

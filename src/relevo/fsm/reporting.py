@@ -16,8 +16,8 @@ import msgspec
 
 from relevo.fsm.events import Log
 from relevo.fsm.tracebacks import describe_exception, traceback_lines
+from relevo.model.active_problem import process_label
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
-from relevo.model.process import process_label
 from relevo.model.reason import Reason
 from relevo.model.subject import Owners
 from relevo.severity import Severity

@@ -27,7 +27,7 @@ import msgspec
 
 from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.model import Tracked, TrackerKind
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from relevo.model.vrrp import PRIORITY_OWNER
 
 FILE_FAULT_THRESHOLD: Final = -254

@@ -218,13 +218,15 @@ def lock_memory() -> None:
 
 
 def freeze_and_trim_memory() -> None:
-    """Freeze existing objects for the garbage collector, and return free memory to the system.
+    """Freeze existing objects for the garbage collector, enable it, and return free memory to the system.
 
     Call this at the end of startup. Later collections then skip these objects, which would otherwise copy the pages that the
     processes share. Memory used temporarily for loading is released (by itself, glibc only trims the end of its heap).
     """
-    gc.collect()
+    if gc.isenabled():  # otherwise the process has only imported modules, which leaves little garbage
+        gc.collect()
     gc.freeze()
+    gc.enable()
     with contextlib.suppress(AttributeError):  # only glibc has them
         # Otherwise each thread gets its own arena, which is never fully released. Our threads only wait for the kernel.
         _libc.mallopt(_M_ARENA_MAX, 1)

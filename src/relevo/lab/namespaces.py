@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from relevo.errors import LabError
 from relevo.host import libc
+from relevo.host.network.netlink import route_socket
+from relevo.wire.netlink import rtnetlink
 
 CARRIER_TIMEOUT_S: Final = 10.0
 """Timeout for a link's carrier. The kernel processes link events once a second, in one queue for all namespaces."""
@@ -117,9 +119,8 @@ def unavailable_reason() -> str:
             if os.geteuid() != 0:
                 enter_user_namespace()
             libc.unshare(libc.CLONE_NEWNET)
-            with netlink() as ip:
-                ip.link("add", ifname="t0", kind="veth", peer={"ifname": "t1"})
-                ip.link("add", ifname="br0", kind="bridge")
+            for kind in ("veth", "bridge"):  # pyroute2 would take longer to import than all of ``relevo doctor``
+                route_socket().request(rtnetlink.add_lone_link, kind)
         except BaseException as error:  # the child must never return into the parent's code
             os.write(writer, str(error).encode()[:200] or b"refused")
         os._exit(0)  # this also deletes the namespace and its links

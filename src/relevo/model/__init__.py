@@ -4,38 +4,20 @@ The configuration contains no files, source positions or runtime state. A name's
 
 A reload compares values and applies only the differences. Equivalent settings therefore have equal values, however they were
 written: addresses, for example, are stored in canonical text form.
+
+Two rules keep a start and a command such as ``relevo status`` quick. The ``exports`` are imported at their first use, so that one
+module of this package does not load all others. And the modules with many structs omit ``from __future__ import annotations``,
+because msgspec would have to compile the text of each annotation before it can decode a value.
 """
 
-from relevo.model.auth_hmac import AuthHmac, HmacKey, HmacMode
-from relevo.model.checks import Check, HttpCheck, TcpCheck, Url
-from relevo.model.configuration import Configuration, GlobalDefs, LinkDelay, Mail, PlaneTimeouts, SyncDaemon
-from relevo.model.endpoint import Endpoint, Protocol
-from relevo.model.script import Script
-from relevo.model.services import (
-    FloodProtectionSettings,
-    Forwarding,
-    RealServer,
-    ServerMode,
-    ServerOverride,
-    ServiceKey,
-    Tunnel,
-    TunnelChecksum,
-    TunnelKind,
-    VirtualServer,
-)
-from relevo.model.sysctls import Sysctl
-from relevo.model.tracker_kinds import TrackerKind
-from relevo.model.trackers import ParameterMatch, Tracked, Trackers, TrackFile, TrackProcess, VrrpScript
-from relevo.model.vrrp import (
-    Authentication,
-    AuthenticationType,
-    GarpPace,
-    GarpPolicy,
-    LinkKind,
-    SyncGroup,
-    VirtualAddress,
-    VirtualLink,
-    VrrpInstance,
-    VrrpNotify,
-    VrrpTransport,
-)
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from relevo.model.exports import *  # noqa: F403
+else:
+
+    def __getattr__(name: str) -> object:
+        if not name[0].isupper():  # Python looks here for a submodule before it imports one
+            raise AttributeError(name)
+        return getattr(import_module("relevo.model.exports"), name)

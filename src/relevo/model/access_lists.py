@@ -1,7 +1,5 @@
 """The deny and allow lists of client addresses and prefixes."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -12,8 +12,6 @@ A problem has one of two origins. ``observe.health`` derives some from the snaps
 detects them (``fsm.reporting.RaiseProblem``), and stored in the supervisor's ``node.problem_registry``.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import UNSET, UnsetType
 
@@ -57,7 +55,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         since_at: float | None = None,
         suggested_command: str = "",
         owners: Owners = (),
-    ) -> Problem:
+    ) -> "Problem":
         """Create a problem with both forms of its reason. A string is wrapped as free text."""
         value = text_reason(why) if isinstance(why, str) else why or UNSET
         reason = str(why or "")
@@ -92,3 +90,8 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
 
     def __str__(self) -> str:
         return str(self.sentence)
+
+
+def process_label(name: str) -> str:
+    """Return the name of a worker in messages."""
+    return "VRRP process" if name == "vrrp" else f"{name} process"

@@ -1,7 +1,5 @@
 """Signing of VRRP adverts (keepalived.conf(5), "auth_hmac")."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import Final
@@ -56,7 +54,7 @@ class AuthHmac(msgspec.Struct, frozen=True):
         """Return the key with this number, empty if there is none."""
         return next((key.secret for key in self.keys if key.number == number), b"")
 
-    def with_files(self, contents: Mapping[str, bytes]) -> AuthHmac:
+    def with_files(self, contents: Mapping[str, bytes]) -> "AuthHmac":
         """Return a copy with the keys loaded from files; ``contents`` maps each path to its content."""
         keys = (
             msgspec.structs.replace(key, secret=hmac_secret(contents[key.file])) if key.file in contents else key

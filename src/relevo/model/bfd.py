@@ -9,8 +9,6 @@ Example: detect the loss of a neighbour within 250 ms.
     }
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

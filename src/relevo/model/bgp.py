@@ -14,8 +14,6 @@ Example: announce a prefix while its virtual server has quorum.
     }
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 
@@ -63,7 +61,7 @@ class BgpRoute(msgspec.Struct, frozen=True, order=True):
     def is_ipv6(self) -> bool:
         return ":" in self.prefix
 
-    def with_graceful_shutdown(self) -> BgpRoute:
+    def with_graceful_shutdown(self) -> "BgpRoute":
         return msgspec.structs.replace(self, communities=tuple(sorted({*self.communities, GRACEFUL_SHUTDOWN})))
 
     def covers(self, address: str) -> bool:

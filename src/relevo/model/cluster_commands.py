@@ -5,8 +5,6 @@ them contains configuration text or a path to load: a configuration can run scri
 unable to supply one.
 """
 
-from __future__ import annotations
-
 import enum
 from ipaddress import ip_network
 from typing import ClassVar, Final, Literal
@@ -14,7 +12,8 @@ from typing import ClassVar, Final, Literal
 import msgspec
 
 from relevo.model.server_activity import ServerActivity
-from relevo.model.services import ServerMode, ServerOverride
+from relevo.model.server_states import ServerMode
+from relevo.model.services import ServerOverride
 
 
 class Phase(enum.StrEnum):

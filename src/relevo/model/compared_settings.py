@@ -9,7 +9,6 @@ nothing until it is used.
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, Final, NamedTuple
@@ -21,32 +20,12 @@ from relevo.model.checks import AgentCheck, BfdCheck, CheckTiming, NetworkCheck,
 from relevo.model.configuration import Configuration
 from relevo.model.discovery import Source
 from relevo.model.endpoint import Endpoint
+from relevo.model.readiness import Section
 from relevo.model.script import Script, script_fields
 from relevo.model.secret import Secret
 from relevo.model.services import PersistenceGroup, QuorumBlock, RealServer, VirtualServer
 from relevo.model.tracker_kinds import TrackerKind
 from relevo.model.vrrp import VrrpInstance
-
-
-class Section(enum.StrEnum):
-    """The parts in which nodes can differ. Hellos identify them by position, so a new one must go at the end."""
-
-    DIRECTORS = "directors"
-    KEYS = "keys"
-    GLOBAL_DEFS = "global_defs"
-    LVS_SYNC_DAEMON = "lvs_sync_daemon"
-    VRRP_INSTANCE = "vrrp_instance"
-    VIRTUAL_IPADDRESS = "virtual_ipaddress"
-    VIRTUAL_SERVER = "virtual_server"
-    REAL_SERVER = "real_server"
-    CHECKS = "checks"
-    BGP = "bgp"
-    OVERRIDES = "overrides"
-    ACCESS = "access"
-
-
-FROM_TEXT: Final = frozenset(Section) - {Section.KEYS, Section.OVERRIDES, Section.ACCESS}
-"""The sections that the configuration file and its includes determine."""
 
 
 class ComparedBlock(NamedTuple):

@@ -7,8 +7,6 @@
 The models are compared, so comments and alternative spellings are ignored. New model fields need no change here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

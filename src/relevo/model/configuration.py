@@ -1,7 +1,5 @@
 """The root of the model: the value of one configuration file with its includes."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator, Mapping
 from ipaddress import ip_address, ip_network
@@ -13,17 +11,18 @@ from relevo.model.bfd import BfdSession
 from relevo.model.bgp import Bgp
 from relevo.model.checks import Check
 from relevo.model.connection_log import ConnectionLog
-from relevo.model.endpoint import Endpoint
+from relevo.model.endpoint import Endpoint, ServiceKey
 from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.routes import Route, Rule
 from relevo.model.script import Script
 from relevo.model.secret import WithSecrets
-from relevo.model.services import Forwarding, MarkChain, RealServer, ServiceKey, VirtualServer
+from relevo.model.services import Forwarding, MarkChain, RealServer, VirtualServer
 from relevo.model.snmp import Snmp
 from relevo.model.sysctls import Sysctl
 from relevo.model.tls import TlsClient
 from relevo.model.trackers import Trackers
-from relevo.model.vrrp import GarpPace, SyncGroup, VirtualAddress, VrrpInstance, ordinals, router_number
+from relevo.model.vrrp import GarpPace, SyncGroup, VirtualAddress, VrrpInstance, ordinals
+from relevo.model.vrrp_state import router_number
 from relevo.model.web import Web
 
 
@@ -86,7 +85,7 @@ class PlaneTimeouts(msgspec.Struct, frozen=True):
     tcp_fin_s: int = 0
     udp_s: int = 0
 
-    def replacing(self, previous: PlaneTimeouts, defaults: PlaneTimeouts) -> PlaneTimeouts:
+    def replacing(self, previous: "PlaneTimeouts", defaults: "PlaneTimeouts") -> "PlaneTimeouts":
         """Return the timeouts to apply on reload: a timeout that is no longer configured is reset to ``defaults``."""
         return PlaneTimeouts(
             tcp_s=self.tcp_s or (previous.tcp_s and defaults.tcp_s),
@@ -333,7 +332,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         signing = [instance.auth_hmac for instance in self.vrrp_instances if instance.auth_hmac is not None]
         return tuple({key.file: None for settings in signing for key in settings.keys if key.file})  # deduplicated
 
-    def with_advert_keys(self, contents: Mapping[str, bytes]) -> Configuration:
+    def with_advert_keys(self, contents: Mapping[str, bytes]) -> "Configuration":
         """Return a copy with the advert keys loaded; ``contents`` maps each path to its content."""
         if not contents:
             return self

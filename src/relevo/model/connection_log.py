@@ -1,7 +1,5 @@
 """The settings of the connection log, and the records in which a data plane reports the connections that have ended."""
 
-from __future__ import annotations
-
 import enum
 from struct import Struct
 from typing import Final

@@ -12,8 +12,6 @@ Example: use the servers from a DNS SRV record.
     }
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

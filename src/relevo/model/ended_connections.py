@@ -1,7 +1,5 @@
 """The servers and connections that Relevo ends on purpose, so that both ends must be reset."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

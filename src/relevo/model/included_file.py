@@ -1,7 +1,5 @@
 """The result of reading an included file. The supervisor also needs it, and must not import the compiler."""
 
-from __future__ import annotations
-
 import msgspec
 
 

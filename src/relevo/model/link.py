@@ -1,7 +1,5 @@
 """A network interface as reported by the kernel. Used by the VRRP process and by ``relevo check``."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -6,18 +6,16 @@
 ``node.balancer.clients`` decides when they run and what they prove. ``probes.path_check`` and ``probes.client_sample`` run them.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 
 import msgspec
 
 from relevo.model.checks import NetworkCheck
-from relevo.model.endpoint import Endpoint, Protocol
+from relevo.model.endpoint import Endpoint, Protocol, ServiceKey
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import TRANSLATING, ServerEntry
-from relevo.model.services import Forwarding, RealServer, ServiceKey
+from relevo.model.services import Forwarding, RealServer
 
 _ON_SERVER: Final = {
     ReasonKind.NO_VIP_ON_SERVER: ReasonKind.SHOW_VIP,

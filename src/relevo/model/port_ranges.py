@@ -13,8 +13,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.model.configuration import Configuration
-from relevo.model.endpoint import Endpoint, Protocol
-from relevo.model.services import ServiceKey, VirtualServer
+from relevo.model.endpoint import Endpoint, Protocol, ServiceKey
+from relevo.model.services import VirtualServer
 
 MAX_EXPANDED_PORTS: Final = 16_384
 """Maximum ports of a virtual server on a data plane that needs a service, and possibly a socket, for each port."""

@@ -1,7 +1,5 @@
 """Process settings of the daemon: names, scheduling, memory, files, and startup and shutdown scripts."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 
@@ -98,8 +96,3 @@ class NotifyFifos(msgspec.Struct, frozen=True, kw_only=True):
     vrrp: NotifyFifo = NotifyFifo()
     services: NotifyFifo = NotifyFifo()
     states_on_reload: bool = False
-
-
-def process_label(name: str) -> str:
-    """Return the name of a worker in messages."""
-    return "VRRP process" if name == "vrrp" else f"{name} process"

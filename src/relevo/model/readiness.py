@@ -1,7 +1,5 @@
 """Whether a node could serve clients as master: the findings on its host, and the report in its hellos."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 
@@ -130,3 +128,29 @@ class Readiness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The CRC-32 of the names of up to 8 checked ports that remote clients could reach on the node."""
     closed_ports: tuple[int, ...] = ()
     """The same for those that they could not reach."""
+
+
+class Section(enum.StrEnum):
+    """The parts in which nodes can differ. Hellos identify them by position, so a new one must go at the end."""
+
+    DIRECTORS = "directors"
+    KEYS = "keys"
+    GLOBAL_DEFS = "global_defs"
+    LVS_SYNC_DAEMON = "lvs_sync_daemon"
+    VRRP_INSTANCE = "vrrp_instance"
+    VIRTUAL_IPADDRESS = "virtual_ipaddress"
+    VIRTUAL_SERVER = "virtual_server"
+    REAL_SERVER = "real_server"
+    CHECKS = "checks"
+    BGP = "bgp"
+    OVERRIDES = "overrides"
+    ACCESS = "access"
+
+
+FROM_TEXT: Final = frozenset(Section) - {Section.KEYS, Section.OVERRIDES, Section.ACCESS}
+"""The sections that the configuration file and its includes determine."""
+
+
+MAX_MASTERS: Final = 8
+"""Maximum number of instances in ``masters``. Each name has at most ``MAX_NAME`` bytes."""
+MAX_NAME: Final = 24

@@ -11,8 +11,6 @@ for clients that read only the text. The structured form may be missing, so disp
 A new reason needs a member here and a translation in ``web/locale``. Tests detect a missing one.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable
 from typing import Final
@@ -27,7 +25,7 @@ class ReasonKind(enum.StrEnum):
 
     sentence: str
 
-    def __new__(cls, name: str, sentence: str) -> ReasonKind:
+    def __new__(cls, name: str, sentence: str) -> "ReasonKind":
         """Create a member whose value is ``name``, in the same way as ``http.HTTPStatus``."""
         member = str.__new__(cls, name)
         member._value_ = name
@@ -405,7 +403,7 @@ SENTENCES: Final[dict[str, str]] = {
     "no_quorum": "no cluster quorum: neither a majority of the nodes nor a witness is reachable",
     "isolated": "isolated on {}: no reply from the gateway or witness, and a peer has better connectivity",
     "sync_group": "another member of the sync group is in FAULT state",
-    # Check failures (``fsm.check.Failure``) are not listed: their values are also their messages.
+    # Check failures (``server_states.Failure``) are not listed: their values are also their messages.
 }
 SHORTER_SENTENCES: Final[dict[tuple[str, int], str]] = {
     (ReasonKind.MASTER_TIMED_OUT, 1): "master {} stopped sending adverts",
@@ -422,11 +420,11 @@ class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
 
     kind: str
     """Stable name of the kind of reason."""
-    values: tuple[str | Reason, ...] = ()
+    values: "tuple[str | Reason, ...]" = ()
     """Values for the message, in order: names, addresses, times or nested reasons."""
-    observed: Reason | None = None
+    observed: "Reason | None" = None
     """How far the connections get, if the reason explains why they fail."""
-    next_step: Reason | None = None
+    next_step: "Reason | None" = None
     """The command that finds the cause, if the evidence leaves several."""
 
     def __str__(self) -> str:

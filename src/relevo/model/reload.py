@@ -4,8 +4,6 @@ Instances, services and trackers are identified by name. A server's checks are i
 that type, so a check keeps its identity when its settings change.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from functools import lru_cache

@@ -10,8 +10,6 @@ Example: route packets from one network through a separate table.
     }
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

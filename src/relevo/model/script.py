@@ -1,7 +1,5 @@
 """A command that runs on an event: an argument vector, never a shell line."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

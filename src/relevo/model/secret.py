@@ -1,7 +1,5 @@
 """Values that contain secrets, which must not appear in messages, logs or tracebacks."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """What ``relevo server --wait`` needs to know about some real servers on one node."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -46,3 +46,46 @@ class ServerRole(enum.Enum):
     REPLICA = enum.auto()
     """A server that works, but has another role than its checks require."""
     REGULAR = enum.auto()
+
+
+class ServerMode(enum.StrEnum):
+    """Administrative state of a real server (``relevo server``). No state keeps a server with a failed check in service."""
+
+    READY = "ready"
+    """No override: the configuration and health checks apply."""
+    DRAIN = "drain"
+    """The server receives no new connections (weight 0); established connections continue."""
+    MAINT = "maint"
+    """The server is out of service."""
+    WEIGHT = "weight"
+    """A fixed weight replaces the weight from the configuration and health checks."""
+
+
+class Failure(enum.StrEnum):
+    """Why a probe failed. The values appear in metrics and status, and must not change."""
+
+    CONNECTION_REFUSED = "connection refused"
+    TIMEOUT = "timeout"
+    UNREACHABLE = "unreachable"
+    CONNECTION_RESET = "connection reset"
+    TLS = "tls"
+    NOT_HTTP = "not http"
+    STATUS = "status"
+    DIGEST = "digest"
+    REGEX = "regex"
+    TOO_LARGE = "too large"
+    WRONG_REPLY = "wrong reply"
+    SCRIPT_FAILED = "script failed"
+    NUMBER_IN_A_FILE = "number in a file"
+    BFD_SESSION = "bfd session"
+    AGENT_SAYS = "agent says"
+    LOGIN_FAILED = "login failed"
+    UNAVAILABLE = "unavailable"
+    """The server responds, but is full, paused or offline. Its established sessions may still work."""
+    WRONG_ROLE = "wrong role"
+    RESTARTED = "restarted"
+    """The server would pass, but has restarted since the previous probe, and may have lost its data."""
+    QUERY_FAILED = "query failed"
+    LOCAL_ERROR = "local error"
+    RECOVERING = "recovering"
+    """Not the result of a probe: it restores a check that has passed fewer than ``rise`` times."""

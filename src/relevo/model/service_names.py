@@ -34,36 +34,37 @@ if TYPE_CHECKING:
 Matcher = Callable[..., bool]
 """Takes all names of an object, and returns whether the subject matches one of them."""
 
-_LOG_FORMAT: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
-_RANGE_LABEL: Final = re.compile(r"\[(?P<group>[^]]+)\]:(?:tcp|udp|sctp):\d+-[-\d,.]+")
-_SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
-_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(?P<number>\d+)(?: ipv(?P<version>[46]))?")
-_IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+(?:-\d+)?)?")
-_WITH_KIND: Final = re.compile(r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)")
-_SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+|[^\W\d_][\w.-]*(?: \(\S+\))?) +(?:of|·) +(?P<service>.+)")
+# These are compiled at their first use, because most commands need none.
+_LOG_FORMAT: Final = r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)"
+_RANGE_LABEL: Final = r"\[(?P<group>[^]]+)\]:(?:tcp|udp|sctp):\d+-[-\d,.]+"
+_SHORT: Final = r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)"
+_MARK: Final = r"(?:fwm|fwmark|mark) +(?P<number>\d+)(?: ipv(?P<version>[46]))?"
+_IN_BRACKETS: Final = r"\[(?P<inside>[^]]+)\](?P<port>:\d+(?:-\d+)?)?"
+_WITH_KIND: Final = r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)"
+_SERVER_OF: Final = r"(?P<server>[\[\d]\S*[.:]\S+|[^\W\d_][\w.-]*(?: \(\S+\))?) +(?:of|·) +(?P<service>.+)"
 
 
 @lru_cache(maxsize=16)  # one subject is compared with ten thousand names
 def normalise(name: str) -> tuple[str, str]:
     """Return the protocol of a name (empty if none) and the rest in normalised form: ``("tcp", "192.0.2.1:80")``."""
     name = name.strip().lower()
-    if kind := _WITH_KIND.fullmatch(name):
+    if kind := re.fullmatch(_WITH_KIND, name):
         name = kind["name"] or kind["rest"]
-    if logged := _LOG_FORMAT.fullmatch(name):
+    if logged := re.fullmatch(_LOG_FORMAT, name):
         address = f"[{logged['address']}]" if ":" in logged["address"] else logged["address"]
         return logged["protocol"], _unbracketed(f"{address}:{logged['port']}")
-    if label := _RANGE_LABEL.fullmatch(name):
+    if label := re.fullmatch(_RANGE_LABEL, name):
         return "", label["group"]
-    if short := _SHORT.fullmatch(name):
+    if short := re.fullmatch(_SHORT, name):
         return short["protocol"], _unbracketed(short["rest"])
-    if mark := _MARK.fullmatch(name):
+    if mark := re.fullmatch(_MARK, name):
         return "", f"mark {mark['number']}"
     return "", _unbracketed(name)
 
 
 def _unbracketed(name: str) -> str:
     """Normalise brackets: an IPv6 address is compressed and keeps them only before a port; a group name loses them."""
-    bracketed = _IN_BRACKETS.fullmatch(name)
+    bracketed = re.fullmatch(_IN_BRACKETS, name)
     inside, port = (bracketed["inside"], bracketed["port"] or "") if bracketed else (name, "")
     if inside.count(":") > 1:  # one colon separates a port; more mean an IPv6 address
         with suppress(ValueError):  # a partial address is also a valid subject
@@ -74,16 +75,16 @@ def _unbracketed(name: str) -> str:
 
 def server_and_service(subject: str) -> tuple[str, str]:
     """Split ``SERVER of SERVICE`` into its two names. Any other subject is returned with an empty second name."""
-    both = _SERVER_OF.fullmatch(subject.strip())
+    both = re.fullmatch(_SERVER_OF, subject.strip())
     return (both["server"], both["service"]) if both else (subject, "")
 
 
 def display_name(name: str, *, server: bool = False) -> str:
     """Convert a name from log format to display format: ``TCP 192.0.2.1:80``, without the protocol for a real server."""
-    if _LOG_FORMAT.fullmatch(name):
+    if re.fullmatch(_LOG_FORMAT, name):
         protocol, endpoint = normalise(name)
         return endpoint if server else f"{protocol.upper()} {endpoint}"
-    if mark := _MARK.fullmatch(name.lower()):
+    if mark := re.fullmatch(_MARK, name.lower()):
         version = f" IPv{mark['version']}" if mark["version"] else ""
         return f"mark {mark['number']}{version}"
     return name

@@ -14,8 +14,6 @@ Example: balance the connections to one address across real servers by weight.
     }
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from typing import Final
@@ -24,8 +22,9 @@ import msgspec
 
 from relevo.model.checks import Check
 from relevo.model.discovery import Discovery
-from relevo.model.endpoint import Endpoint, Protocol
+from relevo.model.endpoint import Endpoint, Protocol, ServiceKey
 from relevo.model.script import Script
+from relevo.model.server_states import ServerMode
 
 
 class Forwarding(enum.StrEnum):
@@ -69,47 +68,6 @@ class Tunnel(msgspec.Struct, frozen=True, gc=False):
     """UDP port of the server, for GUE."""
     checksum: TunnelChecksum = TunnelChecksum.NONE
     """Checksum mode of the tunnel header, for GUE and GRE."""
-
-
-class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
-    """Key of a virtual service: protocol, address and port or port range, or a firewall mark."""
-
-    protocol: Protocol
-    """Transport protocol; not meaningful for a firewall mark service."""
-    endpoint: Endpoint
-    """Address and port; for a firewall mark service, the unspecified address of its IP version."""
-    mark: int = 0
-    """Firewall mark; 0 if there is none."""
-    last_port: int = 0
-    """Last port of a port range, whose first port is that of ``endpoint``; 0 if the service is not a range."""
-
-    def __str__(self) -> str:
-        if self.mark:
-            return f"FWM {self.mark}" + (" IPv6" if self.is_ipv6 else "")
-        return f"{self.protocol.value} {self.socket_address}"
-
-    @property
-    def socket_address(self) -> str:
-        """The address with its port or port range: ``192.0.2.1:5000-5999``."""
-        return f"{self.endpoint}-{self.last_port}" if self.last_port else str(self.endpoint)
-
-    @property
-    def ports(self) -> range:
-        """The ports of a range, or the single port."""
-        return range(self.endpoint.port, (self.last_port or self.endpoint.port) + 1)
-
-    def with_ports(self, first: int, last: int) -> ServiceKey:
-        """Return the key for these ports of the same address. A range of one port is a single port."""
-        return ServiceKey(self.protocol, Endpoint(self.endpoint.address, first), last_port=last if last > first else 0)
-
-    @property
-    def is_ipv6(self) -> bool:
-        return ":" in self.endpoint.address
-
-    @classmethod
-    def of_mark(cls, mark: int, *, ipv6: bool = False) -> ServiceKey:
-        """Return the key of a firewall mark's service."""
-        return cls(Protocol.TCP, Endpoint("::" if ipv6 else "0.0.0.0"), mark)  # noqa: S104 - a placeholder, not a bind address
 
 
 UNLISTED_SOURCE: Final = "a source that no longer lists it"
@@ -165,19 +123,6 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 def has_backups(servers: Iterable[RealServer]) -> bool:
     """Whether any of the servers has a ``backup_real_server`` block."""
     return any(server.backup or server.backup_block for server in servers)
-
-
-class ServerMode(enum.StrEnum):
-    """Administrative state of a real server (``relevo server``). No state keeps a server with a failed check in service."""
-
-    READY = "ready"
-    """No override: the configuration and health checks apply."""
-    DRAIN = "drain"
-    """The server receives no new connections (weight 0); established connections continue."""
-    MAINT = "maint"
-    """The server is out of service."""
-    WEIGHT = "weight"
-    """A fixed weight replaces the weight from the configuration and health checks."""
 
 
 class ServerOverride(msgspec.Struct, frozen=True):

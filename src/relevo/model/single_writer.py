@@ -1,7 +1,5 @@
 """The writer of a ``single_writer`` service: this node's choice, and the claims in which nodes exchange their choices."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from typing import Annotated, Final
@@ -64,14 +62,14 @@ class WriterVersion(msgspec.Struct, frozen=True):
     def precedence(self) -> tuple[int, int]:
         return self.term, -self.changes
 
-    def changed(self) -> WriterVersion:
+    def changed(self) -> "WriterVersion":
         return WriterVersion(self.term, min(self.changes + 1, MAX_CHANGES))
 
-    def committed(self, others: Iterable[WriterVersion]) -> WriterVersion:
+    def committed(self, others: "Iterable[WriterVersion]") -> "WriterVersion":
         highest = max(version.term for version in (self, *others))
         return WriterVersion(min(highest + 1, MAX_TERM))
 
-    def shared_with(self, other: WriterVersion) -> WriterVersion:
+    def shared_with(self, other: "WriterVersion") -> "WriterVersion":
         """Return the version of a writer that a peer uses too. It exceeds that of a node that has just started alone."""
         best = max(self, other, key=WriterVersion.precedence)
         term_after_start = 0 if best.is_provisional else 1
@@ -130,7 +128,7 @@ class WriterClaim(msgspec.Struct, frozen=True, array_like=True):
     """The digests of the outdated servers, for a peer that has not seen them beside the writer."""
 
     @classmethod
-    def of(cls, service: int, server: int, rank: Rank, version: WriterVersion, outdated: tuple[int, ...] = ()) -> WriterClaim:
+    def of(cls, service: int, server: int, rank: Rank, version: WriterVersion, outdated: tuple[int, ...] = ()) -> "WriterClaim":
         return cls(service, server, rank.value, 0, version.term, version.changes, outdated)
 
     @property

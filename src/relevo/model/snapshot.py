@@ -11,20 +11,16 @@ Times ending in ``_at`` are Unix seconds; durations end in ``_s``. The JSON form
 changes its meaning. A new field needs a default, because ``relevo status`` may query a daemon that was not restarted yet.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.errors import NoResponse
-from relevo.model import Protocol, ServiceKey
-from relevo.model.active_problem import Problem
-from relevo.model.endpoint import Endpoint
-from relevo.model.process import process_label
+from relevo.model.active_problem import Problem, process_label
+from relevo.model.endpoint import Endpoint, Protocol, ServiceKey
+from relevo.model.plane_state import FloodProtectionState, Handshakes, SyncState, Traffic
 from relevo.model.readiness import CheckedPort, HostReadiness, Readiness
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_states import ServerRole, ServerStatus, ServiceStatus
-from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState, Traffic
 from relevo.model.tls import Certificate
 
 # -- VRRP and BFD (``observe.vrrp_snapshot``) ------------------------------------------------------------------------------
@@ -688,7 +684,7 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Sections in which the node differs from the local node, such as ``checks``; null for the local node and for a release
     that does not report its sections."""
 
-    def differences_from(self, local: DirectorPeerSnapshot) -> tuple[str, ...]:
+    def differences_from(self, local: "DirectorPeerSnapshot") -> tuple[str, ...]:
         """Return ``differs_in``, or the result of comparing ``services``, which every release reports."""
         if self.differs_in:
             return self.differs_in
@@ -946,7 +942,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
         unresponsive = (worker.role for worker in self.workers if worker.role in roles and not worker.answered)
         return next((f"the {process_label(role)} does not respond" for role in unresponsive), "")
 
-    def require(self, *roles: str) -> Snapshot:
+    def require(self, *roles: str) -> "Snapshot":
         """Return the snapshot, or raise ``NoResponse`` if the section of one of these workers is missing."""
         if reason := self.missing_reason(*roles):
             raise NoResponse(reason)

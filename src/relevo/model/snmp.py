@@ -12,8 +12,6 @@ KEEPALIVED-MIB also reports settings at the level where they were written, where
 inheritance. ``Snmp`` keeps those settings, so they use memory only on a node that has SNMP.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from relevo.model.endpoint import Endpoint

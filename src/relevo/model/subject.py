@@ -8,8 +8,6 @@ A script, check or address stands for all instances or servers that use it, whic
 ``observe.resolve_names`` maps between subjects and the objects of a snapshot.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

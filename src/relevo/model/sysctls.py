@@ -9,8 +9,6 @@ Example: sync a connection at its third packet, and then every 50 packets.
     }
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -7,8 +7,6 @@ Example: require server certificates to be signed by this CA.
     }
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from relevo.model.secret import WithSecrets

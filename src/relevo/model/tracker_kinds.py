@@ -24,3 +24,14 @@ DECLARED_BY: Final = {
     TrackerKind.BFD: "bfd_instance",
 }
 """The keyword of the block that declares each kind of tracker."""
+
+
+class PassesOn(enum.StrEnum):
+    """On which nodes a ``vrrp_script`` is meant to pass."""
+
+    UNSPECIFIED = ""
+    """As in keepalived: the weight determines the effect of a failure."""
+    ALL_NODES = "all_nodes"
+    """A service on every node. A node on which it fails holds the VIPs only while no other node can serve them."""
+    ONE_NODE = "one_node"
+    """A role. The other nodes are in FAULT state, which is then no problem."""

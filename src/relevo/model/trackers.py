@@ -17,31 +17,18 @@ Example: raise the priority by 20 while haproxy is running.
     }
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec
 
 from relevo.model.checks import NetworkCheck, ProbeCheck
 from relevo.model.script import Script
-from relevo.model.tracker_kinds import TrackerKind
+from relevo.model.tracker_kinds import PassesOn, TrackerKind
 
 MAX_QUORUM = 65_535
 """Maximum value of ``quorum`` and ``quorum_max``."""
 RESULT_EXPIRES_S = 8.0
 """Seconds for which the next result of a script with ``passes_on`` may be overdue before the last one expires."""
-
-
-class PassesOn(enum.StrEnum):
-    """On which nodes a ``vrrp_script`` is meant to pass."""
-
-    UNSPECIFIED = ""
-    """As in keepalived: the weight determines the effect of a failure."""
-    ALL_NODES = "all_nodes"
-    """A service on every node. A node on which it fails holds the VIPs only while no other node can serve them."""
-    ONE_NODE = "one_node"
-    """A role. The other nodes are in FAULT state, which is then no problem."""
 
 
 class Tracked(msgspec.Struct, frozen=True):

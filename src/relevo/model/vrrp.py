@@ -14,8 +14,6 @@ Example: a virtual IP (VIP) that one node holds at a time.
 A field without a docstring corresponds to the keyword of the same name (``relevo explain KEYWORD``).
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Iterable
@@ -292,9 +290,6 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
         return (address.device or self.interface) + next(bases, "")
 
 
-VRID_COUNT: Final = 256
-
-
 def ordinals(instances: Iterable[VrrpInstance]) -> dict[str, int]:
     """Number the instances that share a VRID, by name. Nodes may have other names and interfaces, so the VIPs give the order."""
     counts = Counter[int]()
@@ -303,11 +298,6 @@ def ordinals(instances: Iterable[VrrpInstance]) -> dict[str, int]:
         numbered[instance.name] = counts[instance.virtual_router_id]
         counts[instance.virtual_router_id] += 1
     return numbered
-
-
-def router_number(virtual_router_id: int, ordinal: int) -> int:
-    """Return the number by which hellos name an instance. It is the VRID unless an earlier instance has the same one."""
-    return ordinal * VRID_COUNT + virtual_router_id
 
 
 def virtual_mac_address(virtual_router_id: int, *, ipv6: bool) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from typing import Final
 
 
 class VrrpState(enum.StrEnum):
@@ -16,3 +17,11 @@ class VrrpState(enum.StrEnum):
     """The router has sent priority 0, and keeps its VIPs until the new master sends an advert."""
     HANDING_OVER = "HANDING_OVER"
     """Like LEAVING, but for a planned failover. It ends in BACKUP, or in MASTER if no router takes over."""
+
+
+VRID_COUNT: Final = 256
+
+
+def router_number(virtual_router_id: int, ordinal: int) -> int:
+    """Return the number by which hellos name an instance. It is the VRID unless an earlier instance has the same one."""
+    return ordinal * VRID_COUNT + virtual_router_id

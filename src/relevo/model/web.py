@@ -9,8 +9,6 @@ Example: give read access to clients that have the token.
     }
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from relevo.model.endpoint import Endpoint

@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.base import earliest
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.events import Log
 from relevo.fsm.evidence import Evidence, evidence_of
 from relevo.fsm.reporting import ProblemLog, Reportable, raise_or_clear
@@ -17,8 +17,10 @@ from relevo.model import Script, TrackerKind, VrrpScript
 from relevo.model.checks import NetworkCheck, TcpCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.server_states import Failure
 from relevo.model.subject import Subject, SubjectKind
-from relevo.model.trackers import RESULT_EXPIRES_S, PassesOn
+from relevo.model.tracker_kinds import PassesOn
+from relevo.model.trackers import RESULT_EXPIRES_S
 from relevo.node.vip_checks import RunCheck
 from relevo.node.vrrp.inputs import Observation
 

@@ -29,8 +29,8 @@ from relevo.model import Configuration, Tracked, TrackerKind, TrackFile, TrackPr
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.subject import Subject, SubjectKind
-from relevo.model.tracker_kinds import DECLARED_BY
-from relevo.model.trackers import MAX_QUORUM, PassesOn
+from relevo.model.tracker_kinds import DECLARED_BY, PassesOn
+from relevo.model.trackers import MAX_QUORUM
 from relevo.node.tracked_script import Effect as ScriptEffect
 from relevo.node.tracked_script import TrackedScript
 from relevo.node.vip_checks import VipChecks

@@ -14,13 +14,14 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.base import earliest
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reportable
 from relevo.fsm.track_script import ScriptMachine
 from relevo.model import Configuration, Endpoint
 from relevo.model.checks import NetworkCheck, ProbeCheck
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.server_states import Failure
 from relevo.model.subject import Subject, SubjectKind
 
 MIN_INTERVAL_S: Final = 2.0

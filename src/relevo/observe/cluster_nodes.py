@@ -13,12 +13,12 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.problem_kinds import Kind
-from relevo.model.readiness import LocalService, LocalServiceState
+from relevo.model.readiness import MAX_NAME, LocalService, LocalServiceState
 from relevo.model.reason import Reason
 from relevo.model.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
-from relevo.node.cluster.hello import MAX_NAME, truncate
 from relevo.node.cluster.local_service import local_service
+from relevo.non_utf8 import truncate
 
 
 class Role(enum.StrEnum):

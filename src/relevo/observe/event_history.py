@@ -4,8 +4,6 @@ Clients request the events after the last number that they received. Each daemon
 the daemon's start time (``schema.EventList``).
 """
 
-from __future__ import annotations
-
 import enum
 import heapq
 from collections import deque

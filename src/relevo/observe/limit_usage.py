@@ -3,20 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping
-from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import ServerState, ServiceState
 from relevo.model.snapshot import Usage
-
-RESOURCE_LABELS: Final = {
-    "connections": "Connection table",
-    "persistence": "Persistence entries",
-    "source_ports": "FULLNAT source ports",
-    "descriptors": "File descriptors",
-    "udp_sessions": "UDP sessions",
-}
-"""The label of each key of ``BalancerSnapshot.usage``."""
 
 
 class UsageMeter:

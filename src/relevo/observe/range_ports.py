@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
+from relevo.model.plane_state import Traffic
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.service_names import NamedPort, served_ports, server_and_service, title
-from relevo.model.service_table import Traffic
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 _NO_TRAFFIC: Final[dict[str, Any]] = asdict(Traffic()) | {"rates": None, "usage": None}

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from relevo.model import Configuration, Endpoint
 from relevo.model import service_names as names
+from relevo.model.endpoint import Endpoint
 from relevo.model.service_names import Matcher, NamedPort, is_same, is_substring, matcher
 from relevo.model.snapshot import (
     BfdSnapshot,
@@ -34,6 +34,9 @@ from relevo.model.snapshot import (
     UnreachableDirectorSnapshot,
 )
 from relevo.model.subject import Subject, SubjectKind, owners
+
+if TYPE_CHECKING:
+    from relevo.model.configuration import Configuration
 
 Comparison = Callable[[str, str], bool]
 

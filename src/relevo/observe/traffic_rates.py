@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
-from relevo.model import Endpoint, ServiceKey
-from relevo.model.service_table import Traffic
+from relevo.model.endpoint import Endpoint, ServiceKey
+from relevo.model.plane_state import Traffic
 from relevo.model.snapshot import TrafficRates
 
 if TYPE_CHECKING:  # ``relevo status`` imports this module, and must start quickly

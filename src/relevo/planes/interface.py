@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 import msgspec
 
@@ -31,6 +31,7 @@ from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.connection_log import LogBatch
 from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.extensions import Extension
+from relevo.model.plane_state import SyncState
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -40,12 +41,13 @@ from relevo.model.service_table import (
     RetainedServers,
     ServerKey,
     ServiceState,
-    SyncState,
     SyncTask,
     Trace,
 )
-from relevo.planes.capacity import Resource, ResourceUse
 from relevo.planes.refusals import Refusal
+
+if TYPE_CHECKING:
+    from relevo.planes.capacity import Resource, ResourceUse
 
 
 class RejectReason(enum.StrEnum):

@@ -19,6 +19,7 @@ from relevo.model.plane_name import PlaneName
 from relevo.model.port_ranges import expand_ranges
 from relevo.planes.interface import Capabilities, Plane
 
+BPF_FILE_SYSTEM: Final = Path("/sys/fs/bpf")
 KERNEL_PLANES: Final = (PlaneName.IPVS, PlaneName.EBPF)
 
 
@@ -164,9 +165,7 @@ def limitations(name: str, configuration: Configuration, general: Sequence[str] 
 
 def pin_directory(runtime: Path) -> Path:
     """Return the directory in which this daemon's eBPF objects are pinned. The BPF file system allows no dots in names."""
-    from relevo.planes.ebpf.loader.pins import ROOT
-
-    return ROOT / "relevo" / re.sub(r"[^A-Za-z0-9_-]+", "-", str(runtime.resolve())).strip("-")
+    return BPF_FILE_SYSTEM / "relevo" / re.sub(r"[^A-Za-z0-9_-]+", "-", str(runtime.resolve())).strip("-")
 
 
 def proxy_socket(runtime: Path) -> Path:

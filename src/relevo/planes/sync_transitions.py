@@ -10,7 +10,8 @@ import enum
 import math
 from typing import Final
 
-from relevo.model.service_table import SyncRole, SyncTask
+from relevo.model.plane_state import SyncRole
+from relevo.model.service_table import SyncTask
 
 HANDOVER_S: Final = 3.0
 """How long a handover lasts after the table was sent. The VIPs move within this time, and a peer can request lost messages."""

@@ -9,7 +9,8 @@ from typing import Final
 from relevo.model import PlaneTimeouts, Protocol, Sysctl
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.plane_name import PlaneName
-from relevo.model.service_table import TRANSLATING, PlaneSettings, SyncState, SyncTask
+from relevo.model.plane_state import SyncState
+from relevo.model.service_table import TRANSLATING, PlaneSettings, SyncTask
 from relevo.planes.capacity import FixedCapacity
 from relevo.planes.interface import Capabilities, NoAccessLists
 from relevo.schedulers import SCHEDULERS

@@ -6,7 +6,8 @@ import math
 import socket
 
 from relevo.model import ServiceKey
-from relevo.model.service_table import Handshakes, ServerEntry
+from relevo.model.plane_state import Handshakes
+from relevo.model.service_table import ServerEntry
 from relevo.schedulers.base import fold
 
 

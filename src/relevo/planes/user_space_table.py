@@ -20,11 +20,11 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.plane_state import ClientOutcomes, Traffic
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.service_table import (
     AddServer,
     AddService,
-    ClientOutcomes,
     Connection,
     DeleteServer,
     DeleteService,
@@ -39,7 +39,6 @@ from relevo.model.service_table import (
     ServiceState,
     Trace,
     TraceDecision,
-    Traffic,
 )
 from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.refusals import Kind, Refusal

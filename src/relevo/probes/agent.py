@@ -13,8 +13,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from relevo.fsm.check import Failure, Result, Weight
+from relevo.fsm.check import Result, Weight
 from relevo.model.checks import AgentCheck
+from relevo.model.server_states import Failure
 from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, exchange_for
 
 MAX_LINE: Final = 1024

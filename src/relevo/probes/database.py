@@ -16,8 +16,9 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import PAUSE_TEST_SHARE, PRIMARY, REPLICA, DatabaseCheck, SqlCheck
+from relevo.model.server_states import Failure
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, InThread, SocketOptions, Step
 from relevo.probes.probe_socket import connection_error_result
 from relevo.probes.tls import parse_certificate

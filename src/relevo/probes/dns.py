@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import secrets
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import DnsCheck
+from relevo.model.server_states import Failure
 from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, Transport, exchange_for
 from relevo.wire import dns
 

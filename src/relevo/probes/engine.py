@@ -23,11 +23,12 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.reporting import Reporter, internal_error
 from relevo.fsm.tracebacks import describe_exception
 from relevo.host.files.secret_files import Key
 from relevo.model.checks import NetworkCheck, TcpCheck, TlsCheck
+from relevo.model.server_states import Failure
 from relevo.model.tls import Certificate
 from relevo.probes.ban_avoidance import BanningServers, PendingGreetings
 from relevo.probes.probe_protocol import Exchange, InThread, create_exchange, load_error

@@ -24,9 +24,10 @@ import h11
 import msgspec
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import HttpCheck, Url
 from relevo.model.checks import SUCCESS
+from relevo.model.server_states import Failure
 from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, SocketOptions, Step, exchange_for
 from relevo.probes.regex_search import RegexSearch, matches_status_line

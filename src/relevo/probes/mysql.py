@@ -16,8 +16,9 @@ from pymysql import Connection, MySQLError
 from pymysql.constants import CR, ER
 from pymysql.cursors import DictCursor
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import PRIMARY, REPLICA, SYNCED, MysqlCheck
+from relevo.model.server_states import Failure
 from relevo.probes.database import NOT_REPLICATING, READ_ONLY_GALERA_NODE, Rows, SqlExchange
 from relevo.probes.probe_protocol import exchange_for
 

@@ -12,8 +12,9 @@ from typing import Any, Final
 from pg8000.native import Connection, DatabaseError, InterfaceError
 from scramp import ScramException
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import PRIMARY, REPLICA, PgsqlCheck
+from relevo.model.server_states import Failure
 from relevo.non_utf8 import encode_lossless
 from relevo.probes.database import NOT_REPLICATING, READ_ONLY_PRIMARY, ClosedByServer, PauseRequest, Rows, SqlExchange
 from relevo.probes.probe_protocol import MAX_QUOTED, exchange_for

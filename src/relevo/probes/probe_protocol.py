@@ -21,12 +21,13 @@ from typing import Any, ClassVar, Final, Generic, TypeVar, Union
 
 import msgspec
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.host.files.secret_files import Key
 from relevo.host.health_check_libraries import install_command
 from relevo.model.checks import NetworkCheck, TlsCheck
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.secret import MASK, Secret
+from relevo.model.server_states import Failure
 from relevo.non_utf8 import decode_lossless, encode_lossless, escape_character
 
 READ_SIZE: Final = 4096

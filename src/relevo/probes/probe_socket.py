@@ -22,9 +22,10 @@ import ssl
 import struct
 from typing import Any, Final, Generic, TypeVar
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint
 from relevo.model.checks import NetworkCheck
+from relevo.model.server_states import Failure
 from relevo.model.tls import Certificate
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, InThread, SendLast, SocketOptions, Step, Transport
 from relevo.probes.tls import TlsConnection, TlsContexts

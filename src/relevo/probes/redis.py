@@ -13,8 +13,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import PRIMARY, REPLICA, RedisCheck
+from relevo.model.server_states import Failure
 from relevo.non_utf8 import encode_lossless
 from relevo.probes.database import NOT_REPLICATING, DatabaseExchange, PauseRequest
 from relevo.probes.probe_protocol import SocketOptions, Step, exchange_for

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import SmtpCheck
+from relevo.model.server_states import Failure
 from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, exchange_for
 
 MAX_REPLY: Final = 8192

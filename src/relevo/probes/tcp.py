@@ -8,10 +8,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.errors import HostError
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.host import pcre
 from relevo.model.checks import BANNING_PORTS, TcpCheck, TcpStep
 from relevo.model.secret import Secret
+from relevo.model.server_states import Failure
 from relevo.non_utf8 import encode_lossless, escape_line
 from relevo.probes.probe_protocol import Exchange, SendLast, SocketOptions, Step, exchange_for
 

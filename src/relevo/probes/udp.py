@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.checks import UdpCheck
+from relevo.model.server_states import Failure
 from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, Transport, exchange_for
 
 MAX_QUOTED = 32

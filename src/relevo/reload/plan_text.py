@@ -33,7 +33,3 @@ def summarise_changes(changes: Sequence[Difference]) -> str:
 def format_subjects(consequence: Consequence, translate: Callable[[str], str] = str) -> str:
     named, more = ", ".join(consequence.subjects[:MAX_LISTED]), len(consequence.subjects) - MAX_LISTED
     return f"{named} {translate(MORE).format(more)}" if more > 0 else named
-
-
-def pluralise(number: int, noun: str) -> str:
-    return f"{number} {noun}{'s' * (number != 1)}"

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 from relevo.api import schema
 from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import ServerMode
+from relevo.model.plane_state import SyncState
 from relevo.model.service_names import server_label, service_label
-from relevo.model.service_table import SyncState
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.backup_readiness import failover_objection

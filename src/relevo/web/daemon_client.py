@@ -18,7 +18,8 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from relevo.api import schema
-from relevo.api.schema import RESPONSE_TYPES, Request, _Request
+from relevo.api.request import _Request
+from relevo.api.schema import Request
 from relevo.errors import ControlError
 from relevo.model.service_names import title
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
@@ -44,7 +45,7 @@ class Daemon(Protocol):
 
 async def send_request(daemon: Daemon, request: _Request[A]) -> A:
     """Send a request and return the decoded response."""
-    response: A = msgspec.json.decode(await daemon.request(request), type=RESPONSE_TYPES[type(request)])  # type: ignore[arg-type]
+    response: A = msgspec.json.decode(await daemon.request(request), type=request.response_type())  # type: ignore[arg-type]
     return response
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
 from relevo.api import schema
-from relevo.api.schema import _Request
+from relevo.api.request import _Request
 from relevo.model.snapshot import Snapshot
 from relevo.observe.cluster_nodes import Node, cluster_nodes
 from relevo.observe.event_history import Event, EventKind, EventState

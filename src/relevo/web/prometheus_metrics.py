@@ -16,10 +16,10 @@ from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 from relevo.model.plane_name import PlaneName
+from relevo.model.plane_state import SyncRole
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.server_states import ServiceStatus
-from relevo.model.service_table import SyncRole
 from relevo.model.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.model.tracker_kinds import TrackerKind
 from relevo.model.vrrp_state import VrrpState

@@ -24,7 +24,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from relevo.errors import ControlError
 from relevo.host.files import release_archive
-from relevo.observe.explain import format_duration
+from relevo.observe.wording import format_duration
 from relevo.web import formatting
 from relevo.web.access_control import AccessPolicy, Permission, cookie_name
 from relevo.web.charts import RANGES

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.errors import ControlError
+from relevo.model.plane_state import SyncRole
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_table import SyncRole
 from relevo.model.snapshot import Snapshot
 from relevo.observe.event_history import Event
 from relevo.observe.health import health_of

@@ -7,8 +7,8 @@ import signal
 
 import pytest
 
-from relevo.fsm.check import Failure
 from relevo.model import Endpoint
+from relevo.model.server_states import Failure
 from tests.conftest import shell
 from tests.interop.databases.servers import LIMIT_S, OpenLdap
 from tests.support.waiting import wait_until

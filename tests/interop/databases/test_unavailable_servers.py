@@ -16,8 +16,9 @@ from collections.abc import Iterable, Iterator
 import pymysql
 import pytest
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint
+from relevo.model.server_states import Failure
 from tests.conftest import program, shell
 from tests.interop.databases.servers import LIMIT_S, NOBODY, PASSWORD, USER, Galera, MariaDb, PgBouncer, Postgres, Redis, Server
 from tests.support.waiting import wait_until

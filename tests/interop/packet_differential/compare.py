@@ -15,8 +15,8 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relevo.planes.ebpf.loader.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.registry import BPF_FILE_SYSTEM
 from tests.difference_usage import DifferenceUsage
 from tests.ebpf.rig import SMALL
 from tests.interop.packet_differential.generate import Host, Scenario, generate
@@ -59,7 +59,7 @@ class Ipvs:
         (directory / "request").rename(directory / f"play-{self._batches}")
         result_file = directory / f"expectations-{self._batches}"
         self._batches += 1
-        plane = EbpfPlane(ROOT / "relevo" / f"judged-{os.getpid()}", SMALL, maglev_size=KERNEL_MAGLEV_SIZE)
+        plane = EbpfPlane(BPF_FILE_SYSTEM / "relevo" / f"judged-{os.getpid()}", SMALL, maglev_size=KERNEL_MAGLEV_SIZE)
         ours = asyncio.run(run_batch(plane, batch))
         while not result_file.exists():
             assert not self._guest.has_ended("ipvs"), self._guest.wait("ipvs").output

@@ -7,9 +7,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.events import Log
 from relevo.model import Configuration
+from relevo.model.server_states import Failure
 from relevo.node.tracked_script import RunScript
 from relevo.node.trackers import ListSessions, Trackers
 from relevo.node.vip_checks import RunCheck

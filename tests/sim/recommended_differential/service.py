@@ -6,8 +6,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.host.sockets.hung_service import IDLE_S
+from relevo.model.server_states import Failure
 from relevo.sim.lan import Simulation
 from tests.sim.recommended_differential.generate import Event, Fault
 

@@ -7,7 +7,7 @@ import resource
 import pytest
 from click.testing import CliRunner
 
-from relevo.cli.doctor import doctor
+from relevo.cli.doctor.command import doctor
 from tests.conftest import shell
 from tests.unit.in_process_daemon import RunningDaemon
 
@@ -22,7 +22,7 @@ def findings(*words):
 def default_file(tmp_path, monkeypatch):
     """The default file of a host that has IPVS and no daemon."""
     monkeypatch.setattr("relevo.planes.ipvs.unavailable_reason", str)
-    monkeypatch.setattr("relevo.cli.doctor.DEFAULT_CONFIGURATION", str(tmp_path / "default.conf"))
+    monkeypatch.setattr("relevo.cli.doctor.command.DEFAULT_CONFIGURATION", str(tmp_path / "default.conf"))
     monkeypatch.setenv("RELEVO_RUN_DIR", str(tmp_path / "run"))
     return tmp_path / "default.conf"
 
@@ -38,7 +38,7 @@ def test_proxy_connection_limit_follows_the_open_file_limit():
 def test_missing_observation_and_frozen_counters_of_ipvs_are_reported(monkeypatch, is_ok):
     monkeypatch.setattr("relevo.planes.ipvs.unavailable_reason", str)
     monkeypatch.setattr("relevo.planes.ipvs.handshakes.observer.limitations", lambda: [] if is_ok else ["no libbpf"])
-    monkeypatch.setattr("relevo.cli.doctor.are_counters_frozen", lambda: not is_ok)
+    monkeypatch.setattr("relevo.cli.doctor.data_planes.are_counters_frozen", lambda: not is_ok)
     answer = CliRunner().invoke(doctor, ["-j"])
     failed = {finding["name"]: finding["found"] for finding in json.loads(answer.stdout) if not finding["ok"]}
     assert (answer.exit_code, failed.get("ipvs handshakes")) == (0, None if is_ok else "no libbpf")

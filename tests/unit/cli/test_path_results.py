@@ -6,7 +6,9 @@ import pytest
 from click.testing import CliRunner
 
 from relevo.api import schema
-from relevo.cli import doctor, explain, path_check
+from relevo.cli import explain, path_check
+from relevo.cli.doctor import data_planes
+from relevo.cli.doctor.result import CheckResult
 from relevo.errors import ControlError
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.path_check import PathResult, PathStatus
@@ -48,15 +50,15 @@ def test_explanation_of_an_instance_checks_no_path(daemon, monkeypatch):
 def test_refused_request_is_shown_as_not_verified(daemon, monkeypatch):
     daemon.side_effect = ControlError("busy")
     assert "Path check not verified: busy." in explained(monkeypatch, "192.0.2.80:80")
-    assert doctor._paths(None) == [doctor.CheckResult("path check", False, "not verified: busy")]
+    assert data_planes._paths(None) == [CheckResult("path check", False, "not verified: busy")]
 
 
 @pytest.mark.parametrize("status", PathStatus)
 def test_doctor_accepts_only_a_verified_path(daemon, status):
     daemon.return_value.results = [PathResult(KEY, SERVER, status)]
-    assert doctor._paths(None) == [doctor.CheckResult(f"path {KEY}", status is PathStatus.VERIFIED, f"{status} for {SERVER}")]
+    assert data_planes._paths(None) == [CheckResult(f"path {KEY}", status is PathStatus.VERIFIED, f"{status} for {SERVER}")]
 
 
 def test_doctor_does_not_accept_a_node_without_servers(daemon):
     daemon.return_value.results = []
-    assert doctor._paths(None) == [doctor.CheckResult("path check", False, "not verified: no real server is in service")]
+    assert data_planes._paths(None) == [CheckResult("path check", False, "not verified: no real server is in service")]

@@ -14,9 +14,9 @@ from relevo.cli import status
 from relevo.cli.status import status as command
 from relevo.cli.status_summary import summary_lines
 from relevo.model.active_problem import Problem
+from relevo.model.plane_state import FloodProtectionState, Handshakes
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import FloodProtectionState, Handshakes
 from relevo.model.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from relevo.api.schema import SyncReport
 from relevo.cli import sync
-from relevo.model.service_table import SyncPeer, SyncRole, SyncState
+from relevo.model.plane_state import SyncPeer, SyncRole, SyncState
 
 BARE = SyncState(interface="eth0", sync_id=51, group="224.0.0.81", port=8848)
 BACKUP = replace(BARE, roles=(SyncRole.BACKUP,))

@@ -13,7 +13,8 @@ import pytest
 from relevo.daemon import child_process
 from relevo.daemon.child_process import Process
 from relevo.daemon.cluster.keys import ClusterKeys
-from relevo.daemon.component import ComponentSpec, Daemon
+from relevo.daemon.component import Daemon
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.ipc_channel import PendingRequests
 from relevo.daemon.options import Options
 from relevo.fsm.reporting import Reportable

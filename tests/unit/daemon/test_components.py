@@ -14,7 +14,7 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.daemon import supervisor as supervisors
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.components import COMPONENTS, ROLES
 from relevo.daemon.ipc_channel import AsyncChannel
 from relevo.daemon.ipc_messages import Ready, Stop
@@ -31,7 +31,7 @@ SERVICE = "virtual_server 192.0.2.1 80 {{\n protocol TCP\n {} \n}}\n"
 
 @pytest.mark.parametrize("entry", WORKERS, ids=lambda entry: entry.name)
 def test_entry_creates_its_component(entry, tmp_path):
-    component = entry.factory(FakeDaemon(tmp_path, Mock()))
+    component = entry.create(FakeDaemon(tmp_path, Mock()))
     assert isinstance(component, WorkerComponent)
     assert component.entry is entry
     assert {role.name for role in entry.roles} == {entry.name}
@@ -76,7 +76,7 @@ def test_optional_components_are_not_imported():
 ROLE = Role("idler", "relevo-idler", 64900, "waits", families=(socket.AF_UNIX,))
 IDLER = ComponentSpec(
     "idler",
-    lazy_factory("tests.unit.daemon.test_components:IdlerComponent"),
+    "tests.unit.daemon.test_components:IdlerComponent",
     lambda configuration, _: configuration.global_defs.router_id == "idle",
     (ROLE,),
 )

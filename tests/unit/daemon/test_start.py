@@ -97,7 +97,7 @@ def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: 
         return await choose(chooser, configuration)
 
     monkeypatch.setattr(PlaneSelector, "choose", slowly)
-    monkeypatch.setattr("relevo.daemon.control.component.response_timeout_s", lambda _: 0.02)
+    monkeypatch.setattr("relevo.api.request.RESPONSE_TIMEOUT_S", 0.02)
     with RunningDaemon(tmp_path, SERVED) as daemon:
         wait_until((daemon.run_dir / "control.sock").exists, 30, "the socket")
         try:

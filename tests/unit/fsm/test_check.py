@@ -2,8 +2,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.fsm.check import CheckMachine, CheckStatus, Failure, Probe, ProbeFailed, Result, State, Symbol, Weight
+from relevo.fsm.check import CheckMachine, CheckStatus, Probe, ProbeFailed, Result, State, Symbol, Weight
 from relevo.model.checks import CheckTiming
+from relevo.model.server_states import Failure
 from tests.unit.fsm.transition_coverage import assert_table_is_covered
 from tests.unit.reasons import because
 

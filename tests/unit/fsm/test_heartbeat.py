@@ -275,7 +275,7 @@ def test_arbitrary_bytes_are_rejected_without_exception(body):
 
 
 def test_heartbeat_with_extra_fields_of_later_release_is_decoded():
-    status = [1, A, 150, True, False, "", None, None, "", False, None, 0.0, None, None, False, "new"]
+    status = [1, A, 150, True, False, "", None, None, "", False, None, 0.0, None, None, False, "", "new"]
     body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [status], "new"])
     message = signature.sign(body, KEY, A, f"{B}:{heartbeat.PORT}")
     assert heartbeat.decode(message, KEY, A, B) == HeartbeatMessage(1.0, 2.0, 0.0, True, False, MASTER)

@@ -2,8 +2,8 @@
 
 import pytest
 
+from relevo.model.plane_state import Traffic
 from relevo.model.routes import NextHop, Route
-from relevo.model.service_table import Traffic
 from tests.unit.config.compile_shortcuts import BODY, INSTANCE, compiled
 
 SECOND = "vrrp_instance W {\ninterface eth0\nvirtual_router_id 2\nvirtual_ipaddress {\n192.0.2.2\n192.0.2.3\n}\n}\n"

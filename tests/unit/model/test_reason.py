@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.fsm.check import Failure
 from relevo.fsm.fault_kinds import FaultKind
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, Reason, ReasonKind, join_reasons, text_reason
+from relevo.model.server_states import Failure
 
 REFUSED = Reason(ReasonKind.OF, ("TCP_CHECK", Reason(Failure.CONNECTION_REFUSED)))
 

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.plane_state import Traffic
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -20,7 +21,6 @@ from relevo.model.service_table import (
     ServerState,
     ServiceEntry,
     ServiceState,
-    Traffic,
 )
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))

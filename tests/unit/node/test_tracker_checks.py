@@ -6,10 +6,11 @@ from itertools import groupby
 import pytest
 
 from relevo.config import compile_text
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.reporting import ClearProblem, ProblemLog, RaiseProblem
 from relevo.model import TrackerKind
 from relevo.model.problem_kinds import Kind
+from relevo.model.server_states import Failure
 from relevo.node.trackers import ListSessions, Trackers
 from relevo.node.vip_checks import RunCheck
 from relevo.node.vrrp.inputs import Observation

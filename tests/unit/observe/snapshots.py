@@ -7,9 +7,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from relevo.model.active_problem import Problem
+from relevo.model.plane_state import FloodProtectionState, LimitedSource, SyncPeer, SyncRole, SyncState
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind, text_reason
-from relevo.model.service_table import FloodProtectionState, LimitedSource, SyncPeer, SyncRole, SyncState
 from relevo.model.snapshot import (
     BalancerSnapshot,
     BgpRouteSnapshot,

@@ -4,11 +4,12 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.server_health import SLOW_START_STEPS
 from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOverride, ServiceKey
+from relevo.model.plane_state import FloodProtectionState, Handshakes, Traffic
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import FloodProtectionState, Handshakes, Traffic
+from relevo.model.server_states import Failure
 from relevo.model.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration, UseOverrides

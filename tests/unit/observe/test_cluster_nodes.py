@@ -2,9 +2,10 @@
 
 import pytest
 
+from relevo.model.plane_state import SyncState
 from relevo.model.problem_kinds import Kind
+from relevo.model.readiness import MAX_NAME
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import SyncState
 from relevo.model.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -13,7 +14,7 @@ from relevo.model.snapshot import (
     VrrpSnapshot,
     WorkerSnapshot,
 )
-from relevo.node.cluster.hello import MAX_NAME, truncate
+from relevo.non_utf8 import truncate
 from relevo.observe.cluster_nodes import cluster_nodes
 from tests.unit.observe.hello_snapshots import PEER, SILENT, hellos
 from tests.unit.observe.snapshots import BEHIND, MISSING, NOW, instance, node, router, server, service

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from relevo.model.plane_state import FloodProtectionState, Handshakes
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import FloodProtectionState, Handshakes
 from relevo.model.snapshot import (
     BfdSnapshot,
     BgpRouteSnapshot,
@@ -14,7 +14,8 @@ from relevo.model.snapshot import (
     UnreachableDirectorSnapshot,
     VrrpSnapshot,
 )
-from relevo.observe.explain import explain, format_duration, format_milliseconds
+from relevo.observe.explain import explain
+from relevo.observe.wording import format_duration, format_milliseconds
 from tests.unit.observe.snapshots import DOWN, LIMITED_SOURCE, NOW, PEER, REFUSED, TLS, node, router, server, service
 
 

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from relevo.cli.explain import explain
 from relevo.cli.status_summary import age, health_lines
 from relevo.model.active_problem import Problem
+from relevo.model.plane_state import FloodProtectionState, SyncRole, SyncState
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import FloodProtectionState, SyncRole, SyncState
 from relevo.model.snapshot import (
     BgpSnapshot,
     DroppedSnapshot,

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.active_problem import Problem
+from relevo.model.plane_state import FloodProtectionState
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import HostReadiness, Readiness
-from relevo.model.service_table import FloodProtectionState
 from relevo.model.snapshot import (
     BgpSnapshot,
     DroppedSnapshot,

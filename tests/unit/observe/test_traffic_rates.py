@@ -5,7 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.plane_state import Traffic
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.model.snapshot import TrafficRates
 from relevo.node.balancer.clients.monitor import ClientMonitor
 from relevo.node.balancer.inputs import CountersRead

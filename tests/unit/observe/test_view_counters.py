@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from relevo.cli.status_summary import summary_lines
 from relevo.cli.top.screen import Screen
-from relevo.model.service_table import Handshakes
+from relevo.model.plane_state import Handshakes
 from relevo.model.snapshot import (
     BfdSnapshot,
     BgpRouteSnapshot,
@@ -21,9 +21,9 @@ from relevo.model.snapshot import (
     Usage,
     VrrpSnapshot,
 )
-from relevo.observe.explain import format_duration
 from relevo.observe.keepalived_dumps import Statistics
 from relevo.observe.sample_history import Metric, Sample, SampleHistory, SeriesKey
+from relevo.observe.wording import format_duration
 from relevo.web.formatting import UNKNOWN, bandwidth
 from relevo.web.prometheus_metrics import exposition
 from relevo.wire.vrrp import AdvertDropReason

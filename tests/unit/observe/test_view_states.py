@@ -16,8 +16,8 @@ from relevo.cli.status_summary import summary_lines
 from relevo.cli.top.table import rows_of
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model import ServerMode, ServerOverride
+from relevo.model.plane_state import Handshakes
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.service_table import Handshakes
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.balancer.inputs import CountersRead, UseOverrides
 from relevo.node.problem_registry import ProblemRegistry

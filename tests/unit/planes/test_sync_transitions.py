@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from relevo.model.service_table import SyncRole, SyncTask
+from relevo.model.plane_state import SyncRole
+from relevo.model.service_table import SyncTask
 from relevo.planes.sync_transitions import MAX_TRANSFER_S, QUIET_S, TAKEOVER_S, Phase, Transitions
 
 

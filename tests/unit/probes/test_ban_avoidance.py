@@ -7,9 +7,10 @@ import socket
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint
 from relevo.model.checks import MysqlCheck
+from relevo.model.server_states import Failure
 from relevo.probes import Engine, ban_avoidance
 from relevo.probes.ban_avoidance import BanningServers, PendingGreetings
 from relevo.probes.mysql import MysqlExchange

@@ -9,10 +9,11 @@ from pg8000.native import DatabaseError, InterfaceError
 from pymysql import MySQLError
 from scramp import ScramException
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint
 from relevo.model.checks import MysqlCheck, PgsqlCheck, RedisCheck
 from relevo.model.secret import Secret
+from relevo.model.server_states import Failure
 from relevo.probes import mysql, pgsql, redis
 from relevo.probes.database import NOT_REPLICATING, ClosedByServer, LimitedSocket, LimitedTlsSocket, ReadLimitExceeded
 from relevo.probes.probe_protocol import SocketOptions, create_exchange

@@ -17,9 +17,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.host import pcre
 from relevo.model import Endpoint, HttpCheck, Url
+from relevo.model.server_states import Failure
 from relevo.probes import Engine
 from relevo.probes.engine import MAX_TIMEOUTS
 from relevo.probes.http import HttpExchange, ProbeResponse, check_response

@@ -5,10 +5,11 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, Url
 from relevo.model.checks import TcpStep
 from relevo.model.secret import Secret
+from relevo.model.server_states import Failure
 from relevo.probes import regex_search
 from relevo.probes.probe_protocol import Exchange
 from relevo.probes.tcp import HalfOpenExchange, StepsExchange, UnidentifiedExchange, exchange_without_ban, tcp_exchange

@@ -15,9 +15,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scapy.layers.dns import DNS
 
-from relevo.fsm.check import Failure, Result, Weight
+from relevo.fsm.check import Result, Weight
 from relevo.model import Endpoint, Url
 from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, PingCheck, SmtpCheck, UdpCheck
+from relevo.model.server_states import Failure
 from relevo.probes.probe_protocol import Exchange, create_exchange
 from tests.unit.probes.misbehaving_servers import ADDRESS, TIMING, http, probe, responding, server
 from tests.unit.reasons import because

@@ -13,8 +13,9 @@ from contextlib import closing
 
 import pytest
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint
+from relevo.model.server_states import Failure
 from relevo.probes import Engine, engine, probe_socket
 from relevo.probes.probe_socket import connection_error_result
 from tests.conftest import shell

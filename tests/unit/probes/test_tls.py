@@ -15,10 +15,11 @@ from typing import Final
 import pytest
 
 from relevo.daemon.web.worker import read_files
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.host.files.health_check_files import TlsFiles, read_tls_files
 from relevo.model import Configuration, Endpoint, HttpCheck, Protocol, RealServer, Url, VirtualServer
 from relevo.model.discovery import ANY
+from relevo.model.server_states import Failure
 from relevo.model.tls import TlsClient
 from relevo.model.web import Web
 from relevo.probes import tls

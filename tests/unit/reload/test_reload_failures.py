@@ -4,8 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.config import compile_text
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.path_check import PathResult, PathStatus
+from relevo.model.server_states import Failure
 from relevo.reload.impact.checks import changed_checks
 from relevo.reload.impact.failures import PredictedFailures
 from relevo.reload.impact.paths import changed_paths, path_impact

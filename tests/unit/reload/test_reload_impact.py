@@ -7,11 +7,12 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.config import compile_text
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Configuration, VrrpInstance, peer_compatibility
 from relevo.model.configuration import Directors
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Impact, Step, StepAction
+from relevo.model.server_states import Failure
 from relevo.model.snapshot import TrackerSnapshot
 from relevo.model.vrrp import Authentication
 from relevo.reload import impact as reload_impact

@@ -123,7 +123,7 @@ def test_override_for_all_nodes_is_the_default_with_a_key_and_ends_on_a_page_wit
     assert 'name="all_nodes" value="yes" checked> All nodes (lb1, lb2)' in confirmation
     assert 'value="no" checked> Only lb1' in client(f"/change?{FORM}&all_nodes=no").body
     page = client(client("/do", "POST", f"{hidden(confirmation)}&all_nodes=yes&sure=yes".encode()).headers["location"]).body
-    assert [type(request) for request in daemon.requests if schema.changes(request)] == [schema.ClusterServer]
+    assert [type(request) for request in daemon.requests if request.is_change] == [schema.ClusterServer]
     assert all(text in page for text in ("Change not confirmed on all nodes", "lb1: applied.", "lb2: FAILED: &lt;script"))
 
 

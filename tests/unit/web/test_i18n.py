@@ -9,14 +9,14 @@ from babel.messages.pofile import read_po
 from msgspec.structs import replace
 
 from relevo import web
-from relevo.fsm.check import Failure
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, SHORTER_SENTENCES, Reason
+from relevo.model.server_states import Failure
 from relevo.model.snapshot import BalancerSnapshot
 from relevo.observe import explain
 from relevo.observe.event_history import EventState
 from relevo.observe.explain.routers import WAITING
-from relevo.observe.limit_usage import RESOURCE_LABELS
+from relevo.observe.wording import RESOURCE_LABELS
 from relevo.reload import plan_text
 from relevo.web.action_forms import BUTTONS, PROMPTS
 from relevo.web.i18n import LABEL_WORDS, LOCALE, WHOLE_LABELS, preferred_language, translate, translate_label, translate_message

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from relevo.model.service_table import SyncRole, SyncState
+from relevo.model.plane_state import SyncRole, SyncState
 from relevo.model.snapshot import CheckSnapshot, Snapshot, TrackerSnapshot, Usage, VrrpSnapshot
 from relevo.model.tls import Certificate
 from relevo.observe.health import health_of

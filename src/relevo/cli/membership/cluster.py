@@ -15,12 +15,12 @@ from relevo.cli.reload.distribution.node_files import Original
 from relevo.cli.reload.distribution.peer_process import Logins, NodeProcess
 from relevo.cli.reload.distribution.shell import Operator
 from relevo.cli.reload.reload_progress import Options, VerifiedChange
-from relevo.daemon.cluster.peer_sockets import local_address_and_peers
 from relevo.daemon.config.compile_file import compile_file
 from relevo.errors import ControlError, OutcomeUnknown, RelevoError
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
+from relevo.host.network.director_addresses import local_address_and_peers
 from relevo.model import Configuration
-from relevo.model.compared_settings import FROM_TEXT, Section
+from relevo.model.readiness import FROM_TEXT, Section
 from relevo.non_utf8 import decode_lossless, encode_lossless
 
 MIN_UPTIME_S: Final = 10.0

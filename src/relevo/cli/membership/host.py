@@ -13,6 +13,7 @@ from relevo.daemon.config.compile_file import compile_file
 from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
 from relevo.errors import HostError
+from relevo.firewall.cluster_traffic import dropped_from_peers
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.systemd_unit import PLANNED_UNIT, UNIT
 from relevo.host.network.local_addresses import local_addresses
@@ -78,7 +79,7 @@ def incomplete_peer_lists(configuration: Configuration, unicast_instances: list[
 
 
 def _check_firewall(step: CheckFirewall) -> list[str]:
-    dropped = check_firewall.dropped_from_peers(compile_file(step.file).configuration, step.peers)
+    dropped = dropped_from_peers(compile_file(step.file).configuration, step.peers)
     return [*dict.fromkeys(each.description for each in dropped), *check_firewall.commands_to_allow(dropped)]
 
 

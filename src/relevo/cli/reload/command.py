@@ -22,7 +22,7 @@ from relevo.cli.reload.plan import (
     summary,
 )
 from relevo.errors import OutcomeUnknown, PartialReload
-from relevo.reload.plan_text import pluralise
+from relevo.observe.wording import pluralise
 
 
 def _serve_copy(context: click.Context, _: click.Parameter, client_format: int | None) -> None:

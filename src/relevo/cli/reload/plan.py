@@ -16,7 +16,8 @@ from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model.config_diff import Difference
 from relevo.model.reload import Consequence, Impact, Step, format_step
-from relevo.reload.plan_text import HEADINGS, format_subjects, pluralise
+from relevo.observe.wording import pluralise
+from relevo.reload.plan_text import HEADINGS, format_subjects
 
 PARTLY_APPLIED: Final = 7
 """Exit status of a reload that takes effect but causes a failure. Scripts rely on status 1 meaning that nothing has changed."""

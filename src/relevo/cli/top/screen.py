@@ -31,9 +31,10 @@ from relevo.model import ServerMode
 from relevo.model.problem_kinds import Level
 from relevo.model.snapshot import Snapshot
 from relevo.observe import explain
-from relevo.observe.explain import Sentence, format_duration
+from relevo.observe.explain import Sentence
 from relevo.observe.health import health_of
 from relevo.observe.problem_grouping import truncate_fairly
+from relevo.observe.wording import format_duration
 from relevo.web.action_forms import PROMPTS, ImpactPreview, impact_of_removal
 
 LEVELS: Final = {Level.CRITICAL: Style.BAD, Level.WARNING: Style.WARN}

@@ -22,6 +22,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.model import Endpoint, PlaneTimeouts, ServiceKey
+from relevo.model.plane_state import SyncRole, Traffic, increase
 from relevo.model.port_ranges import KeyIndex
 from relevo.model.service_table import (
     AddServer,
@@ -33,9 +34,6 @@ from relevo.model.service_table import (
     Operation,
     PlaneSettings,
     ServiceState,
-    SyncRole,
-    Traffic,
-    increase,
 )
 from relevo.planes.ipvs import convert
 from relevo.planes.refusals import Kind

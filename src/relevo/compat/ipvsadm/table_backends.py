@@ -15,7 +15,7 @@ import msgspec
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.api.schema import RESPONSE_TIMEOUT_S
+from relevo.api.request import RESPONSE_TIMEOUT_S
 from relevo.compat.ipvsadm.daemon_table import Change, DaemonTable
 from relevo.errors import ControlError, HostError, PlaneError
 from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon

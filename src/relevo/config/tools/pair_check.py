@@ -24,8 +24,9 @@ from relevo.config.text.position import Position, PositionIndex
 from relevo.config.tools.lint_weights import ineffective_weights
 from relevo.config.tools.own_addresses import own_addresses
 from relevo.model import Configuration, VrrpInstance, peer_compatibility
-from relevo.model.compared_settings import Section, compared_blocks
+from relevo.model.compared_settings import compared_blocks
 from relevo.model.peer_compatibility import SharedSetting
+from relevo.model.readiness import Section
 from relevo.model.vrrp import PRIORITY_OWNER
 
 T = TypeVar("T")

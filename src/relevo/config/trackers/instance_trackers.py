@@ -38,7 +38,7 @@ from relevo.config.trackers.keywords import FILE_WEIGHT, TRACK_FILE
 from relevo.config.trackers.track_lists import TRACKS, TrackerResolver, TrackLine
 from relevo.config.vrrp.sync_groups import TRACKING_WEIGHT
 from relevo.model import SyncGroup, Tracked, TrackerKind, VirtualServer, VrrpInstance
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from relevo.model.vrrp import PRIORITY_OWNER
 
 

@@ -37,7 +37,7 @@ from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight, weight_help
 from relevo.model import Endpoint, VrrpInstance, VrrpScript
 from relevo.model.checks import EVENT_DRIVEN, MiscCheck, NetworkCheck
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 
 MAX_INTERVAL_S: Final = 4294.0
 """Maximum interval of a script: 32 bits of microseconds."""

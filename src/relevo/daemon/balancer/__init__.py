@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.daemon.component import ComponentSpec, has_virtual_servers, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec, has_virtual_servers
 from relevo.daemon.sandbox import BASE_CALLS, BPF_COMMANDS, CONNECT_CALLS, INET, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, TLS, Role
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import OWN, READ, WRITE, Access
@@ -71,7 +71,7 @@ ROLES: Final = {
 
 ENTRY: Final = ComponentSpec(
     "balancer",
-    lazy_factory("relevo.daemon.balancer.component:BalancerComponent"),
+    ".balancer.component:BalancerComponent",
     needed=has_virtual_servers,
     roles=tuple(dict.fromkeys(ROLES.values())),
 )

@@ -60,11 +60,11 @@ from relevo.model.plane_name import PlaneName
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.service_table import Connection, ConnectionFilter, ServerEntry
 from relevo.model.snapshot import BalancerSnapshot
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import RememberWriters, StartDiagnosis
 from relevo.node.balancer.flood_reports import FloodProtectionChanged
 from relevo.node.balancer.inputs import (
     BalancerState,
+    CheckKey,
     DrainRoutes,
     MasterInstances,
     PeerDigests,

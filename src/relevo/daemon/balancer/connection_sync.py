@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Final
 
-from relevo.api.schema import LISTING_TIMEOUT_S
+from relevo.api.request import LISTING_TIMEOUT_S
 from relevo.daemon.balancer.ipc_messages import SyncChanged
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log

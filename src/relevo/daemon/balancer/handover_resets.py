@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from relevo.api.schema import LONG_TIMEOUT_S
+from relevo.api.request import LONG_TIMEOUT_S
 from relevo.daemon.balancer.ipc_messages import ListUntransferable, PlaneResponse
 from relevo.daemon.component import Daemon
 from relevo.daemon.send_resets import ResetSender

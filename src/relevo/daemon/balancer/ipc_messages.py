@@ -20,13 +20,13 @@ from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
 from relevo.model.connection_log import LogBatch
 from relevo.model.ended_connections import EndedConnection
-from relevo.model.service_table import SyncState
+from relevo.model.plane_state import SyncState
 from relevo.model.snapshot import BalancerSnapshot
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import RememberWriters, ServerFound, ServiceFound, StartDiagnosis
 from relevo.node.balancer.flood_reports import FloodProtectionChanged
 from relevo.node.balancer.inputs import (
     BalancerState,
+    CheckKey,
     Diagnosed,
     DrainRoutes,
     MasterInstances,

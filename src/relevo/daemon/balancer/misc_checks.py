@@ -16,7 +16,7 @@ from typing import Final
 
 from relevo.daemon.balancer.ipc_messages import CancelCheck, CheckEnded, RunCheck
 from relevo.errors import HostError
-from relevo.fsm.check import Failure, Result, Weight
+from relevo.fsm.check import Result, Weight
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Reporter, raise_or_clear
 from relevo.host.processes.run_command import CommandResult, Outcome, run_with_last_line
@@ -25,8 +25,9 @@ from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload import check_names
+from relevo.model.server_states import Failure
 from relevo.model.subject import SubjectKind, owners
-from relevo.node.balancer.checks.schedule_checks import CheckKey
+from relevo.node.balancer.inputs import CheckKey
 
 FIRST_WEIGHT: Final = 2
 """Exit status of a dynamic MISC_CHECK that means weight 0."""

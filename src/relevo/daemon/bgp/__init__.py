@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, Role
 
 ROLE: Final = Role(
@@ -19,7 +19,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "bgp",
-    lazy_factory("relevo.daemon.bgp.component:BgpComponent"),
+    ".bgp.component:BgpComponent",
     needed=lambda configuration, _: configuration.bgp is not None,
     roles=(ROLE,),
 )

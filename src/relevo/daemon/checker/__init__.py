@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, OPEN_CALLS, TLS, Role
 from relevo.host.processes import privileges
 
@@ -23,7 +23,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "checker",
-    lazy_factory("relevo.daemon.checker.component:CheckerComponent"),
+    ".checker.component:CheckerComponent",
     needed=lambda configuration, _: bool(configuration.trackers.checks),
     roles=(ROLE,),
 )

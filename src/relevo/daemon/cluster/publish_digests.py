@@ -12,7 +12,7 @@ from relevo.daemon.component import Component, Daemon
 from relevo.host.files.secret_files import Key
 from relevo.model import Configuration, ServerMode, ServerOverride
 from relevo.model.cluster_commands import AccessCommand
-from relevo.model.compared_settings import Section
+from relevo.model.readiness import Section
 from relevo.node.cluster.section_digests import SectionDigests, configuration_digests, digest_of
 
 

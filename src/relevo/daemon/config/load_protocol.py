@@ -12,8 +12,6 @@ nothing, and the ``compiler_process`` parses them without privileges. Each frame
                                   ◀───────  RESULT    ``LoadResult``, which the reader forwards undecoded
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -67,7 +67,8 @@ async def read_candidate(
             return await _check_plane(
                 candidate, current, plane, refused, check_host=check_host, is_stored=isinstance(file, SourceFiles)
             )
-        await choose_without_loading(configuration, refused)  # a start rejects an unavailable data plane too
+        if configuration.global_defs.plane != "auto":
+            await choose_without_loading(configuration, refused)  # a start rejects an unavailable data plane too
     except PlaneError as error:
         return msgspec.structs.replace(loaded, error=str(error))
     return candidate

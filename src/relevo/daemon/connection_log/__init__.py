@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, has_virtual_servers, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec, has_virtual_servers
 
-ENTRY: Final = ComponentSpec(
-    "connection log", lazy_factory("relevo.daemon.connection_log.component:ConnectionLogComponent"), needed=has_virtual_servers
-)
+ENTRY: Final = ComponentSpec("connection log", ".connection_log.component:ConnectionLogComponent", needed=has_virtual_servers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from relevo.api.schema import Request, response_timeout_s
+from relevo.api.schema import Request
 from relevo.api.server import ControlServer
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
@@ -35,7 +35,7 @@ class ControlComponent(Component):
             self.daemon.start_task(execute_peer_command(self.daemon, event), "cluster command")
 
     async def _handle(self, request: Request) -> Any:
-        if not await is_set_within(self._started, response_timeout_s(request) / 2):  # the other half is for the response
+        if not await is_set_within(self._started, request.response_timeout_s / 2):  # the other half is for the response
             raise NoResponse("the daemon is still starting and has not executed the request", hint="try again")
         return await handle(self.daemon, request)
 

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from relevo.daemon.state_store import StateStore
 from relevo.host.files.state_file import StateName
 from relevo.host.files.undo_record import BOOT_ID
-from relevo.migrations.rename import with_current_names
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.event_history import Event, EventKind, EventState
 
@@ -44,6 +43,8 @@ _NAMES: Final = 1
 def _decode(text: bytes) -> _Line:
     fields = msgspec.json.decode(text, type=dict[str, Any])
     if not fields.get("names"):
+        from relevo.migrations.rename import with_current_names
+
         fields = with_current_names(fields, _Line)
     return msgspec.convert(fields, _Line)
 

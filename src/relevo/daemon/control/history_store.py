@@ -23,6 +23,7 @@ from relevo.model.snapshot import Snapshot
 from relevo.model.subject import Owners
 from relevo.observe.event_history import Event, EventKind, EventState, History
 from relevo.observe.sample_history import INTERVAL_S, ChartSamples, SampleHistory
+from relevo.observe.wording import format_duration
 
 MAX_WAIT_S: Final = 60.0
 MAX_EVENTS: Final = 12_000
@@ -64,8 +65,6 @@ class HistoryStore:
     def _record_clock_step(self) -> None:
         """Add an event if the clock was stepped. Earlier events keep their times, as log lines do; numbers give the order."""
         if step_s := self._clock.offset - self._offset:
-            from relevo.observe.explain import format_duration  # imported lazily: the daemon needs nothing else of that package
-
             self._offset = self._clock.offset  # update first, because ``add`` calls this method again
             reason = Reason(ReasonKind.SET_FORWARD if step_s > 0 else ReasonKind.SET_BACK, (format_duration(abs(step_s)),))
             self.add(EventKind.DAEMON, "clock", EventState.SET, reason)

@@ -23,7 +23,7 @@ from relevo.model.readiness import BGP
 from relevo.model.reason import Reason
 from relevo.model.service_names import is_same
 from relevo.model.snapshot import InstanceSnapshot, Snapshot
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.backup_readiness import failover_objection, objection_to_all
 

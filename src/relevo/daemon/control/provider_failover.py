@@ -9,7 +9,8 @@ import asyncio
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, cast
 
-from relevo.daemon.component import ComponentSpec, Daemon, lazy_factory
+from relevo.daemon.component import Daemon
+from relevo.daemon.vrrp import ADDRESS_PROVIDERS
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError
 from relevo.model import VrrpInstance
@@ -17,11 +18,6 @@ from relevo.model import VrrpInstance
 if TYPE_CHECKING:
     from relevo.daemon.address_provider import AddressProviders
 
-ADDRESS_PROVIDERS: Final = ComponentSpec(
-    "address providers",
-    lazy_factory("relevo.daemon.address_provider:AddressProviders"),
-    needed=lambda configuration, _: any(instance.address_provider for instance in configuration.vrrp_instances),
-)
 MAX_WAIT_S: Final = 45.0
 """Limits each of the two waits, so that the command responds before the timeout of its client."""
 REPORT_DELAY_S: Final = 5.0

@@ -54,8 +54,7 @@ from relevo.model.snapshot import Snapshot
 from relevo.model.subject import Owners
 from relevo.node.cluster.cluster_command import MAX_TEXT, first_page, fits
 from relevo.node.cluster.command_exchange import CommandExecuted, CommandReceived
-from relevo.node.cluster.hello import truncate
-from relevo.non_utf8 import escape_line
+from relevo.non_utf8 import escape_line, truncate
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.sample_history import ChartSamples
 from relevo.planes.ephemeral_ports import ephemeral_range
@@ -70,7 +69,7 @@ MAX_LISTED: Final = 5
 
 async def handle(daemon: Daemon, request: Request) -> Any:
     """Handle a request, or raise ``ControlError``. Requests that change state are logged with the requester."""
-    if not schema.changes(request) or isinstance(request, schema.VerifiedReload):  # that is logged when it ends
+    if not request.is_change or isinstance(request, schema.VerifiedReload):  # that is logged when it ends
         return await dispatch(request, daemon)
     action = _describe(request)
     try:
@@ -315,7 +314,7 @@ async def _server(request: schema.Server | schema.ClusterServer, daemon: Daemon)
 @dispatch.register
 async def _access(request: schema.Access, daemon: Daemon) -> AccessListSummary | None:
     balancer = balancer_of(daemon)
-    if not schema.changes(request):
+    if not request.is_change:
         return (await balancer.call(request, schema.LONG_TIMEOUT_S)).access
     all_nodes = _is_for_all_nodes(request.all_nodes, daemon)
     summary, given = await balancer.access.execute(request, all_nodes=all_nodes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, IO_CALLS, Role
 
 ROLE: Final = Role(
@@ -19,7 +19,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "dbus",
-    lazy_factory("relevo.daemon.dbus.component:DbusComponent"),
+    ".dbus.component:DbusComponent",
     needed=lambda configuration, _: configuration.global_defs.enable_dbus and bool(configuration.vrrp_instances),
     roles=(ROLE,),
 )

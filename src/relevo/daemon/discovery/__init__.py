@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, OPEN_CALLS, RESOLVER_FILES, TLS, Role
 
 ROLE: Final = Role(
@@ -28,7 +28,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "discovery",
-    lazy_factory("relevo.daemon.discovery.component:DiscoveryComponent"),
+    ".discovery.component:DiscoveryComponent",
     needed=lambda configuration, _: any(service.discovery is not None for service in configuration.virtual_servers),
     roles=(ROLE,),
     augments=True,

@@ -21,21 +21,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from relevo.daemon.component import ComponentSpec, Daemon, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.model.cluster_commands import Outcome, ShareConnections, SharingRefusal
 from relevo.model.local_connections import ResetScope, services_with_resets
 
 if TYPE_CHECKING:
+    from relevo.daemon.component import Daemon
     from relevo.daemon.local_connections.component import LocalConnections
 
 ENTRY: Final = ComponentSpec(
     "local connections",
-    lazy_factory("relevo.daemon.local_connections.component:LocalConnections"),
+    ".local_connections.component:LocalConnections",
     needed=lambda configuration, _: bool(ResetScope(configuration).shared),
 )
 IDLE_ENTRY: Final = ComponentSpec(
     "idle connections",
-    lazy_factory("relevo.daemon.local_connections.idle_connections:IdleConnections"),
+    ".local_connections.idle_connections:IdleConnections",
     needed=lambda configuration, _: any(services_with_resets(configuration)),
 )
 

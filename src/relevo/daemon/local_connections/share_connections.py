@@ -12,7 +12,6 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final
 
-from relevo.daemon.cluster.peer_sockets import local_address_and_peers
 from relevo.daemon.component import Daemon
 from relevo.daemon.local_connections.forwarded_connections import MAX_LISTING_SHARE, list_forwarded, require_small_table
 from relevo.daemon.local_connections.measure_numbers import measure_numbers
@@ -20,6 +19,7 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.reporting import Reporter, raise_or_clear
 from relevo.host.background_tasks import in_daemon_thread
+from relevo.host.network.director_addresses import local_address_and_peers
 from relevo.host.network.netlink import describe
 from relevo.host.sockets.abort_socket import list_sockets
 from relevo.model.cluster_commands import ShareConnections, SharingRefusal

@@ -6,7 +6,7 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, OPEN_CALLS, SERVER_CALLS, Role
 from relevo.host import libc
 from relevo.host.processes import privileges
@@ -27,7 +27,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "proxy",
-    lazy_factory("relevo.daemon.proxy.component:ProxyComponent"),
+    ".proxy.component:ProxyComponent",
     needed=lambda configuration, plane: bool(configuration.virtual_servers) and registry.needs_process(plane),
     roles=(ROLE,),
 )

@@ -28,12 +28,11 @@ from relevo.daemon.reload.participant import POLL_S, Participant, now
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError
 from relevo.model.cluster_commands import MAY_HAVE_ARRIVED, NodeProgress, Phase, ReloadAction, ReloadCommand
-from relevo.model.compared_settings import FROM_TEXT, Section
+from relevo.model.readiness import FROM_TEXT, Section
 from relevo.node.cluster.cluster_command import MAX_TEXT
-from relevo.node.cluster.hello import truncate
-from relevo.non_utf8 import escape_line
+from relevo.non_utf8 import escape_line, truncate
 from relevo.observe.event_history import EventKind, EventState
-from relevo.reload.plan_text import pluralise
+from relevo.observe.wording import pluralise
 from relevo.reload.reload_phases import FINAL
 
 SILENCE_LIMIT_S: Final = 6.0

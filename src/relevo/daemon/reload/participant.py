@@ -40,7 +40,7 @@ from relevo.fsm.tracebacks import describe_exception
 from relevo.model import Configuration
 from relevo.model.active_problem import Problem
 from relevo.model.cluster_commands import NodeProgress, Phase, ReloadAction, ReloadCommand
-from relevo.model.compared_settings import Section
+from relevo.model.readiness import Section
 from relevo.model.reason import ReasonKind
 from relevo.model.snapshot import Snapshot
 from relevo.node.balancer.inputs import RunChangedChecks

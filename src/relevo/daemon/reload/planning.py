@@ -15,7 +15,7 @@ from relevo.daemon.config.load_protocol import HOST_NOT_CHECKED, LoadResult, Sou
 from relevo.daemon.config.validate_candidate import load_async
 from relevo.errors import ControlError
 from relevo.model import Configuration, Endpoint, VirtualServer
-from relevo.model.compared_settings import Section
+from relevo.model.readiness import Section
 from relevo.model.reload import Impact, format_step
 from relevo.model.snapshot import ServiceSnapshot, Snapshot
 from relevo.model.vrrp_state import VrrpState

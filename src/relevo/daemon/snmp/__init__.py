@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import Role
 
 ROLE: Final = Role(
@@ -18,7 +18,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "snmp",
-    lazy_factory("relevo.daemon.snmp.component:SnmpComponent"),
+    ".snmp.component:SnmpComponent",
     needed=lambda configuration, _: configuration.snmp is not None,
     roles=(ROLE,),
 )

@@ -30,8 +30,9 @@ from relevo.host.processes.hostname import DefaultSender
 from relevo.host.processes.script_security import program_file
 from relevo.host.sockets import agentx_socket
 from relevo.model import Configuration, GlobalDefs, Script, ServerMode
+from relevo.model.active_problem import process_label
 from relevo.model.problem_kinds import IncidentKind, Level
-from relevo.model.process import PlaneAtStop, process_label
+from relevo.model.process import PlaneAtStop
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, Role
 from relevo.host.processes import privileges
 
@@ -21,8 +21,15 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "vrrp",
-    lazy_factory("relevo.daemon.vrrp.component:VrrpComponent"),
+    ".vrrp.component:VrrpComponent",
     needed=lambda file, _: bool(file.vrrp_instances or file.static or file.bfd_sessions or file.directors.addresses),
     roles=(ROLE,),
     always=True,
+)
+
+
+ADDRESS_PROVIDERS: Final = ComponentSpec(
+    "address providers",
+    ".address_provider:AddressProviders",
+    needed=lambda configuration, _: any(instance.address_provider for instance in configuration.vrrp_instances),
 )

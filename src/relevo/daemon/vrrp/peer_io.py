@@ -16,14 +16,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from relevo.daemon.cluster.peer_sockets import (
-    HeartbeatSocket,
-    HelloSocket,
-    PeerSocket,
-    PortKeeper,
-    local_address_and_peers,
-    peers_of,
-)
+from relevo.daemon.cluster.peer_sockets import HeartbeatSocket, HelloSocket, PeerSocket, PortKeeper
 from relevo.daemon.vrrp.ipc_messages import CommandOutcomes, PeerAvailable
 from relevo.errors import HostError
 from relevo.fsm.base import earliest
@@ -31,9 +24,10 @@ from relevo.fsm.events import Log
 from relevo.fsm.heartbeat import POLL_INTERVAL_S, HeartbeatMachine, PeerLiveness, SendHeartbeat
 from relevo.fsm.reporting import RaiseProblem
 from relevo.host.files.secret_files import Key
+from relevo.host.network.director_addresses import local_address_and_peers, peers_of
 from relevo.model import Configuration
-from relevo.model.compared_settings import Section
 from relevo.model.problem_kinds import Kind
+from relevo.model.readiness import Section
 from relevo.node.balancer.inputs import PeerDigests, PeerWriters
 from relevo.node.cluster.command_exchange import (
     CommandEffect,

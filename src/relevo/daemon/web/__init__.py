@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.component_spec import ComponentSpec
 from relevo.daemon.sandbox import BASE_CALLS, IO_CALLS, SERVER_CALLS, Role
 
 ROLE: Final = Role(
@@ -20,7 +20,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = ComponentSpec(
     "web",
-    lazy_factory("relevo.daemon.web.component:WebComponent"),
+    ".web.component:WebComponent",
     needed=lambda configuration, _: configuration.web is not None,
     roles=(ROLE,),
 )

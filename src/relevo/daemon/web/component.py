@@ -20,7 +20,8 @@ import msgspec
 
 from relevo.api import schema
 from relevo.api.rate_limiter import RateLimiter
-from relevo.api.schema import Request, RequestRefusal
+from relevo.api.request import RequestRefusal
+from relevo.api.schema import Request
 from relevo.api.server import respond
 from relevo.daemon.component import Daemon
 from relevo.daemon.control.request_handlers import handle
@@ -46,7 +47,7 @@ MAX_CALLS: Final = 64
 
 def rejection_reason(request: Request, web: Web | None) -> str:
     """Return why the web process may not send this request, or an empty string if it may."""
-    changes, may_change = schema.changes(request), web is not None and web.allows_writes
+    changes, may_change = request.is_change, web is not None and web.allows_writes
     if not isinstance(request, CHANGE if changes else READ):
         return "this request is not allowed through the web process"
     if changes and not may_change:

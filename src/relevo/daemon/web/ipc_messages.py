@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.api.schema import Request, RequestRefusal
+from relevo.api.request import RequestRefusal
+from relevo.api.schema import Request
 from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.fsm.reporting import Reportable
 from relevo.model.tls import Certificate

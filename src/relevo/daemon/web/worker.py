@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.api.schema import Request, response_timeout_s
+from relevo.api.schema import Request
 from relevo.daemon import sandbox
 from relevo.daemon.ipc_channel import AsyncChannel, PendingRequests
 from relevo.daemon.ipc_messages import Ready, Stop
@@ -100,7 +100,7 @@ class SupervisorClient:
         number, pending = self.calls.create()
         self._channel.send(ApiCall(number, request))
         try:
-            async with asyncio.timeout(response_timeout_s(request)):
+            async with asyncio.timeout(request.response_timeout_s):
                 response = await pending
         except TimeoutError:
             raise NoResponse("the daemon is not responding") from None

@@ -3,11 +3,9 @@
 The daemon imports most modules only in the process that needs them, which may start months later: for an alert, for a reload, or
 after a crash. By then, pip or apt may have installed another release, whose modules do not fit the ones in memory.
 
-``create`` therefore copies ``PACKAGES`` into one unnamed file, which every forked process inherits. Imports and the functions of
-this module use an installed file while it is unchanged, so that its cached bytecode applies, and otherwise use the copy. The copy
-and its index stay on disk, and the kernel frees them when the last process exits:
-
-    content of each file … │ NUL path NUL "offset size inode mtime" NUL path NUL …
+``create`` therefore copies ``PACKAGES`` into one unnamed file, which every forked process inherits. After ``use``, imports and
+the functions of this module read an installed file while it is unchanged, so that its cached bytecode applies, and otherwise
+read the copy. The copy stays on disk, and the kernel frees it when the last process exits.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec, SourceFileLoader
 from importlib.util import find_spec, spec_from_file_location
 from types import CodeType, ModuleType
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.host import libc
 
@@ -49,41 +47,42 @@ The database clients are left out, because their 20 MB would slow every start. T
 DIRECTORY: Final = "/var/tmp"  # noqa: S108 - the file has no name; unlike /tmp and /run, this directory is on a disk
 
 StrPath = str | os.PathLike[str]
+_Index = dict[str, str]
+"""The files of each directory, as ``NUL name NUL "offset size inode mtime"``. Objects for each file would take 400 kB."""
+
+
+class Contents(NamedTuple):
+    files: _Index
+    parents: dict[str, str]
+    """The directory that contains each package."""
 
 
 class _Archive:
     """The copied files. It is also the finder of their modules in ``sys.meta_path``."""
 
-    def __init__(self, descriptor: int, index_at: int, parents: dict[str, str]) -> None:
+    def __init__(self, descriptor: int, contents: Contents) -> None:
         self.descriptor: int | None = descriptor
-        self._index_at = index_at
-        self._index_size = os.fstat(descriptor).st_size - index_at
-        self._parents = parents  # the directory that contains each package
+        self._index, self._parents = contents
 
-    def _pread(self, size: int, offset: int) -> bytes:
+    def _find(self, path: str) -> str:
+        """Return the entry of a file; empty if there is none."""
+        directory, _, name = path.rpartition("/")
+        return self._index.get(directory, "").partition(f"\0{name}\0")[2].partition("\0")[0]
+
+    def _entry(self, path: StrPath) -> tuple[int, ...]:
+        """Return the offset, size, inode and modification time of a file."""
+        if entry := self._find(os.fspath(path)):
+            return tuple(map(int, entry.split()))
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), os.fspath(path))
+
+    def read(self, path: StrPath) -> bytes:
+        offset, size, *_ = self._entry(path)
         if self.descriptor is None:
             raise PermissionError(errno.EACCES, "the process has entered its sandbox")
         return os.pread(self.descriptor, size, offset)
 
-    def _index(self) -> bytes:
-        return self._pread(self._index_size, self._index_at)  # at each use, because it would take 100 kB of memory
-
-    def _entry(self, path: StrPath) -> tuple[int, ...]:
-        """Return the offset, size, inode and modification time of a file."""
-        index, key = self._index(), b"\0%s\0" % os.fsencode(path)
-        start = index.find(key)
-        if start < 0:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), os.fspath(path))
-        start += len(key)
-        return tuple(map(int, index[start : index.index(b"\0", start)].split()))
-
-    def read(self, path: StrPath) -> bytes:
-        offset, size, *_ = self._entry(path)
-        return self._pread(size, offset)
-
     def names(self, directory: StrPath) -> list[str]:
-        paths = map(os.fsdecode, self._index().split(b"\0")[1::2])
-        return [os.path.basename(path) for path in paths if os.path.dirname(path) == os.fspath(directory)]
+        return self._index.get(os.fspath(directory), "").split("\0")[1::2]
 
     def identity(self, path: StrPath) -> tuple[int, ...]:
         return self._entry(path)[1:]
@@ -95,12 +94,9 @@ class _Archive:
             return None
         if self.descriptor is None:
             raise ImportError(f"cannot import {name} in the sandbox: add it to the modules of the process's role", name=name)
-        stem = os.path.join(self._parents[package], *name.split("."))
-        # The index is searched only once, because a start imports hundreds of modules.
-        present = {rest[: rest.index(0)] for rest in self._index().split(b"\0" + os.fsencode(stem))[1:]}
+        stem = f"{self._parents[package]}/{name.replace('.', '/')}"
         for suffix in ("/__init__.py", *EXTENSION_SUFFIXES, ".py"):
-            if suffix.encode() in present:
-                file = stem + suffix
+            if self._find(file := stem + suffix):
                 if suffix in EXTENSION_SUFFIXES:
                     library = library_path(file)
                     return spec_from_file_location(name, library, loader=ExtensionFileLoader(name, library))
@@ -127,16 +123,24 @@ _archive: _Archive | None = None
 # -- the life of the archive -------------------------------------------------------------------------------------------
 
 
-def create(packages: Iterable[str] = PACKAGES) -> None:
-    """Copy the packages, and use the copy in this process and its forks from now on. Raises ``OSError`` on failure."""
-    global _archive  # noqa: PLW0603 - like the import system that it extends, it belongs to the whole process
+def create(packages: Iterable[str] = PACKAGES) -> tuple[int, Contents]:
+    """Copy the packages. Return a read-only descriptor of the copy, and its contents. Raises ``OSError`` on failure."""
     roots = {name: root for name in packages if (root := _root(name))}
     try:
-        descriptor, index_at = _write(os.open(DIRECTORY, os.O_TMPFILE | os.O_WRONLY, 0o400), roots.values())
+        descriptor, index = _write(os.open(DIRECTORY, os.O_TMPFILE | os.O_WRONLY, 0o400), roots.values())
     except OSError:  # the directory is missing, read-only or full
-        descriptor, index_at = _write(libc.memfd_create("relevo-release"), roots.values())
-    _archive = _Archive(descriptor, index_at, {name: os.path.dirname(root) for name, root in roots.items()})
+        descriptor, index = _write(libc.memfd_create("relevo-release"), roots.values())
+    return descriptor, Contents(index, {name: os.path.dirname(root) for name, root in roots.items()})
+
+
+def use(descriptor: int, contents: Contents) -> None:
+    """Use a copy in this process and its forks from now on. This takes the ownership of the descriptor."""
+    global _archive  # noqa: PLW0603 - like the import system that it extends, it belongs to the whole process
+    # The number must be above 2 even if the standard streams are closed, because a daemon redirects those.
+    _archive = _Archive(fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, 3), contents)
+    os.close(descriptor)
     sys.meta_path.insert(0, _archive)
+    sys.path_importer_cache.clear()  # it has a listing of each directory
 
 
 def descriptors() -> list[int]:
@@ -159,31 +163,30 @@ def _root(package: str) -> str | None:
     return os.path.dirname(spec.origin) if spec.submodule_search_locations else spec.origin
 
 
-def _write(descriptor: int, roots: Iterable[str]) -> tuple[int, int]:
-    """Write the files and their index, and close ``descriptor``. Return a read-only descriptor, and the offset of the index."""
-    with open(descriptor, "wb") as archive:
-        index = bytearray()
-        for path in (path for root in roots for path in _files(root)):
+def _write(descriptor: int, roots: Iterable[str]) -> tuple[int, _Index]:
+    """Write the files, and close ``descriptor``. Return a read-only descriptor, and the index."""
+    index: _Index = {}
+    offset = 0
+    with open(descriptor, "wb", buffering=1 << 18) as archive:
+        for directory, name in (file for root in roots for file in _files(root)):
             # Skip a dangling link or an editor's private file.
-            with contextlib.suppress(FileNotFoundError, PermissionError), open(path, "rb", buffering=0) as file:
-                entry = (archive.tell(), *_identity(os.fstat(file.fileno())))
-                while chunk := file.read(1 << 16):
-                    archive.write(chunk)
-                index += b"\0%s\0%d %d %d %d" % (os.fsencode(path), *entry)
-        index_at = archive.tell()
-        archive.write(index + b"\0")
+            with contextlib.suppress(FileNotFoundError, PermissionError), open(f"{directory}/{name}", "rb", buffering=0) as file:
+                _, inode, modified_at = _identity(os.fstat(file.fileno()))
+                size = archive.write(file.readall())
+                index[directory] = f"{index.get(directory, '')}\0{name}\0{offset} {size} {inode} {modified_at}"
+                offset += size
+        archive.flush()
         os.fchmod(descriptor, 0o400)
-        with open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as reader:
-            # The number must be above 2 even if the standard streams are closed, because a daemon redirects those.
-            return fcntl.fcntl(reader, fcntl.F_DUPFD_CLOEXEC, 3), index_at
+        return os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY), index
 
 
-def _files(root: str) -> Iterator[str]:
+def _files(root: str) -> Iterator[tuple[str, str]]:
+    """Yield the directory and the name of each file."""
     if os.path.isfile(root):
-        yield root
+        yield os.path.split(root)
     for directory, subdirectories, names in os.walk(root):
         subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
-        yield from (os.path.join(directory, name) for name in names)
+        yield from ((directory, name) for name in names)
 
 
 def _identity(status: os.stat_result) -> tuple[int, int, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import socket
 from collections.abc import Iterable
 from ipaddress import IPv4Address
@@ -79,3 +80,16 @@ def used_as_source(addresses: set[str], destinations: Iterable[str]) -> set[str]
         with contextlib.suppress(OSError):  # the kernel has no IPv6
             sources.add(local_address_towards(destination))
     return addresses & sources
+
+
+_NO_ROUTE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES)
+"""The results without a route, and with one of type unreachable, blackhole or prohibit."""
+
+
+def find_route(address: str) -> SelectedRoute | None:
+    try:
+        return route_to(address)
+    except OSError as error:
+        if error.errno not in _NO_ROUTE:
+            raise
+    return None

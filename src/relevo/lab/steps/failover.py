@@ -26,7 +26,7 @@ from relevo.lab.steps.context import Step, StepFailed, Steps
 from relevo.lab.steps.expectations import SLACK_S
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, VrrpInstance, VrrpScript
-from relevo.model.service_table import SyncRole
+from relevo.model.plane_state import SyncRole
 from relevo.model.vrrp_state import VrrpState
 
 OPEN_CONNECTIONS: Final = 20

@@ -9,8 +9,8 @@ from relevo.fsm.reporting import Reportable
 from relevo.model import Check, ServiceKey
 from relevo.model.path_check import PathTarget
 from relevo.model.single_writer import WriterMemory
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.flood_reports import FloodProtectionChanged
+from relevo.node.balancer.inputs import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
 from relevo.node.vrrp.inputs import PlaneReady
 

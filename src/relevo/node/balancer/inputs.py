@@ -6,16 +6,22 @@ Inputs that come from other processes are the inter-process messages themselves.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 import msgspec
 
 from relevo.fsm.check import Result
-from relevo.model import Configuration, Endpoint, ServerOverride, ServiceKey
+from relevo.model import (
+    Configuration,
+    Endpoint,
+    ServerOverride,
+    ServiceKey,
+)
 from relevo.model.bgp import BgpRoute
 from relevo.model.path_check import ClientSample, PathResult
+from relevo.model.reload import CheckName
 from relevo.model.service_table import Operation, ServerKey, ServiceState
 from relevo.model.single_writer import WriterClaim, WriterMemory
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import RouteState
 from relevo.node.cluster.hello import Hello
 from relevo.node.vrrp.effects import InstanceHandover, LocalAddresses
@@ -210,3 +216,11 @@ class BalancerState(msgspec.Struct, frozen=True, kw_only=True):
             yield LocalAddresses(self.local, frozenset())
         if self.drained:
             yield DrainRoutes(gone=True)
+
+
+class CheckKey(NamedTuple):
+    """The identity of a check across reloads."""
+
+    service: str
+    server: Endpoint
+    check: CheckName

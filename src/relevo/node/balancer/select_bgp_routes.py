@@ -13,17 +13,19 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Collection, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.events import Log
-from relevo.fsm.pool import PoolMachine
 from relevo.fsm.reporting import ProblemLog
 from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.problem_kinds import Kind
+
+if TYPE_CHECKING:
+    from relevo.fsm.pool import PoolMachine
 
 QUIET_S: Final = 1.0
 """Seconds without a packet after which a draining node's traffic is considered to have moved."""

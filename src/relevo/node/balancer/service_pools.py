@@ -30,11 +30,12 @@ from relevo.model.extensions import Extension
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
 from relevo.model.reload import CheckName, changes, check_names
+from relevo.model.server_states import Failure
 from relevo.model.service_table import ServerKey
 from relevo.model.single_writer import MAX_CLAIMS, WriterChoice, WriterClaim, WriterMemory
 from relevo.node.balancer.checks.down_causes import restore_cause, update_cause
 from relevo.node.balancer.checks.initial_checks import InitialChecks
-from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner, Checks
+from relevo.node.balancer.checks.schedule_checks import CheckRunner, Checks
 from relevo.node.balancer.connections.link_tests import LinkTests
 from relevo.node.balancer.connections.reset_policy import ConnectionRetention
 from relevo.node.balancer.effects import (
@@ -47,6 +48,7 @@ from relevo.node.balancer.effects import (
     StartProbe,
 )
 from relevo.node.balancer.inputs import (
+    CheckKey,
     CountersRead,
     Input,
     PeerWriters,
@@ -162,7 +164,7 @@ class Services:
                 if machine.timing.starts_down or runner.weight is not None:
                     results[key] = Result(weight=runner.weight)
             elif machine.last is not None:
-                results[key] = Result(checking.Failure.RECOVERING) if machine.passes else machine.last
+                results[key] = Result(Failure.RECOVERING) if machine.passes else machine.last
         return results
 
     # -- inputs ------------------------------------------------------------------------------------------------

@@ -10,17 +10,26 @@ import zlib
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
-from relevo.model.compared_settings import FROM_TEXT, Section
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.readiness import FILTER_BYTES, MAX_UNSERVED, Attachment, CheckedPort, LocalServiceState, Readiness
+from relevo.model.readiness import (
+    FILTER_BYTES,
+    FROM_TEXT,
+    MAX_MASTERS,
+    MAX_NAME,
+    MAX_UNSERVED,
+    Attachment,
+    CheckedPort,
+    LocalServiceState,
+    Readiness,
+    Section,
+)
 from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
 from relevo.model.server_states import ServiceStatus
 from relevo.model.service_names import title
 from relevo.model.snapshot import DirectorPeerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
-from relevo.model.vrrp import router_number
-from relevo.model.vrrp_state import VrrpState
-from relevo.node.cluster.hello import MAX_MASTERS, MAX_NAME, truncate
+from relevo.model.vrrp_state import VrrpState, router_number
 from relevo.node.cluster.local_service import local_service, state_of, takeover_obstacle
+from relevo.non_utf8 import truncate
 
 COMPARISON_DELAY_S: Final = 2.0
 """For this long after a reload, a snapshot may still have the comparison of the previous configuration."""

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 
 from relevo.model import ServerOverride
 from relevo.model.cluster_commands import AccessCommand, AgedOverride, Outcome, PeerOperation
-from relevo.node.cluster.hello import MAX_HELLO, truncate
+from relevo.node.cluster.hello import MAX_HELLO
+from relevo.non_utf8 import truncate
 from relevo.wire.signature import TAG_SIZE, sign, verify
 
 MAX_OPERATION: Final = MAX_HELLO - 100

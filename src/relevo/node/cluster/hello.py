@@ -13,7 +13,7 @@ import msgspec
 from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
 from relevo.model.single_writer import WriterClaim
-from relevo.model.vrrp import VRID_COUNT, router_number
+from relevo.model.vrrp_state import VRID_COUNT, router_number
 
 PORT: Final = 8849
 """UDP port, next to the connection sync port."""
@@ -21,9 +21,6 @@ MAX_PREFIXES: Final = 16
 """Maximum number of prefixes in ``announced``. ``routes`` counts all of them."""
 MAX_TEXT: Final = 160
 """Maximum size of ``Hello.worst`` in bytes."""
-MAX_MASTERS: Final = 8
-"""Maximum number of instances in ``masters``. Each name has at most ``MAX_NAME`` bytes."""
-MAX_NAME: Final = 24
 MAX_STEP_DOWNS: Final = 4
 MAX_HELLO: Final = 1400
 """Maximum message size in bytes, which fits in an Ethernet frame."""
@@ -102,11 +99,3 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """0.4.0 does not respond to ``ObtainAccess`` and ``ReadEvents``."""
     text: int = 0
     """A 32-bit digest of the configuration files, by which ``relevo join`` recognises an outdated token."""
-
-
-def truncate(text: str, length: int) -> str:
-    """Truncate a text to ``length`` bytes of UTF-8, ending in an ellipsis if it was too long."""
-    content = text.encode(errors="replace")
-    if len(content) <= length:
-        return text
-    return f"{content[: length - 3].decode(errors='ignore')}…"  # the ellipsis takes three bytes

@@ -16,22 +16,14 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relevo.model.readiness import Readiness
+from relevo.model.readiness import MAX_MASTERS, MAX_NAME, Readiness
 from relevo.model.reason import Reason
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.config_consistency import ServiceStatus
-from relevo.node.cluster.hello import (
-    MAX_MASTERS,
-    MAX_NAME,
-    MAX_PREFIXES,
-    MAX_STEP_DOWNS,
-    MAX_TEXT,
-    Hello,
-    StepDownReport,
-    truncate,
-)
+from relevo.node.cluster.hello import MAX_PREFIXES, MAX_STEP_DOWNS, MAX_TEXT, Hello, StepDownReport
 from relevo.node.cluster.section_digests import SectionDigests
 from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.non_utf8 import truncate
 
 HELLO_INTERVAL_S: Final = 1.0
 

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.fsm.check import Failure
 from relevo.fsm.fault_kinds import FaultKind
-from relevo.model import TrackerKind
 from relevo.model.problem_kinds import Kind
-from relevo.model.readiness import Attachment, LocalService, LocalServiceState
+from relevo.model.readiness import MAX_NAME, Attachment, LocalService, LocalServiceState
 from relevo.model.reason import Reason, ReasonKind, join_reasons
+from relevo.model.server_states import Failure
 from relevo.model.snapshot import InstanceSnapshot, Snapshot, TrackerSnapshot
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn, TrackerKind
 from relevo.model.vrrp_state import VrrpState
-from relevo.node.cluster.hello import MAX_NAME, truncate
+from relevo.non_utf8 import truncate
 
 MAX_REASON: Final = 100
 """Maximum size in bytes of a text that is sent in hellos."""

@@ -14,7 +14,8 @@ from typing import Any, Final
 import msgspec
 
 from relevo.model import Configuration
-from relevo.model.compared_settings import ComparedBlock, Section, compared_blocks, encoded
+from relevo.model.compared_settings import ComparedBlock, compared_blocks, encoded
+from relevo.model.readiness import Section
 
 TAG_BYTES: Final = 4
 

@@ -12,22 +12,25 @@ from typing import get_args
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relevo.fsm.check import CheckMachine, Failure, Result
+from relevo.fsm.check import CheckMachine, Result
 from relevo.fsm.check import State as CheckState
 from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.pool import State as PoolState
 from relevo.model import Configuration, Endpoint, ServiceKey
 from relevo.model.checks import TrackerCheck
+from relevo.model.plane_state import Traffic
 from relevo.model.reason import Reason, ReasonKind, join_reasons
 from relevo.model.reload import check_names
-from relevo.model.service_table import Desired, Operation, ServerKey, ServerState, ServiceState, Traffic
+from relevo.model.server_states import Failure
+from relevo.model.service_table import Desired, Operation, ServerKey, ServerState, ServiceState
 from relevo.model.single_writer import WriterClaim
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner
+from relevo.node.balancer.checks.schedule_checks import CheckRunner
 from relevo.node.balancer.connections.reset_policy import end_reason
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import (
     BalancerState,
+    CheckKey,
     CountersRead,
     Diagnosed,
     DrainRoutes,

@@ -3,8 +3,6 @@
 Those that report an event are also the messages that are sent to the other processes: msgspec encodes them directly.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from relevo.fsm.reporting import Reportable

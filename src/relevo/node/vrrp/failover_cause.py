@@ -21,13 +21,14 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.fault_kinds import FaultKind
+from relevo.model.readiness import MAX_NAME
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.vrrp import router_number
-from relevo.model.vrrp_state import VrrpState
-from relevo.node.cluster.hello import MAX_NAME, Hello, truncate, unpack_routers
+from relevo.model.vrrp_state import VrrpState, router_number
+from relevo.node.cluster.hello import Hello, unpack_routers
 from relevo.node.cluster.peer_table import LOST_S, UNREACHABLE_S, Peer, PeerTable, sanitised
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
 from relevo.node.vrrp.router import Router
+from relevo.non_utf8 import truncate
 
 TAKEOVERS: Final = (ReasonKind.MASTER_TIMED_OUT, ReasonKind.MASTER_STEPPED_DOWN, ReasonKind.MASTER_LOWER)
 """Reason kinds that denote a takeover from another master."""

@@ -7,8 +7,6 @@ The worker process turns each event into one of these values, and executes the e
 ``Input`` at the end lists them all. Recordings and messages between processes identify an input by its ``tag``.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from ipaddress import ip_address
 

@@ -22,7 +22,7 @@ from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect

@@ -18,7 +18,7 @@ from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.heartbeat import ECHO_TOLERANCE_S
 from relevo.fsm.writer_transitions import SERVER_TRANSITIONS, ServerSymbol, next_eligibility
 from relevo.model.single_writer import Eligibility
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.vrrp.effects import Effect, OutdatedPrimaries

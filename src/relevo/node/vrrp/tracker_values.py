@@ -12,8 +12,7 @@ from typing import Final
 
 from relevo.fsm.tracker_weights import tracker_effect
 from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
-from relevo.model.tracker_kinds import DECLARED_BY
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import DECLARED_BY, PassesOn
 from relevo.node.vrrp.inputs import NetworkState, Observation
 
 SourceKey = tuple[TrackerKind, str]

@@ -10,7 +10,8 @@ sentence may be reworded, together with its translation in ``web/locale``: progr
 """
 
 from relevo.observe.explain.routers import instance, route
-from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
-from relevo.observe.explain.servers import remarks, server
+from relevo.observe.explain.sentence import Sentence
+from relevo.observe.explain.servers import server
 from relevo.observe.explain.services import firewall, inactive_instance, is_filtering, not_master_here, service
 from relevo.observe.explain.subjects import explain
+from relevo.observe.server_remarks import remarks

@@ -14,10 +14,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.model.snapshot import BgpRouteSnapshot, InstanceSnapshot, Snapshot, TrackerSnapshot
-from relevo.model.tracker_kinds import TrackerKind
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn, TrackerKind
 from relevo.model.vrrp_state import VrrpState
-from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
+from relevo.observe.explain.sentence import RECENT_S, Sentence
+from relevo.observe.wording import format_duration
 
 WAITING: Final = {
     "nopreempt": "It does not preempt the lower-priority master because nopreempt is set.",

@@ -11,18 +11,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address
 
-from relevo.model import TrackerKind
 from relevo.model.plane_name import PlaneName
+from relevo.model.plane_state import FloodProtectionState
 from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
 from relevo.model.server_states import ServiceStatus
 from relevo.model.service_names import server_label
-from relevo.model.service_table import FloodProtectionState
 from relevo.model.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
+from relevo.model.tracker_kinds import TrackerKind
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.backup_readiness import vips_of
-from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
-from relevo.observe.explain.servers import idle_reason
+from relevo.observe.explain.sentence import RECENT_S, Sentence
 from relevo.observe.health import MAX_LISTED
+from relevo.observe.server_remarks import idle_reason
+from relevo.observe.wording import format_duration
 
 
 def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) -> Iterator[Sentence]:

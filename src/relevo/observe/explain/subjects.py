@@ -8,10 +8,11 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_names import at_named_port, server_label, service_label, title
 from relevo.model.snapshot import Snapshot
 from relevo.observe.explain.routers import instance, route
-from relevo.observe.explain.sentence import Sentence, format_duration
+from relevo.observe.explain.sentence import Sentence
 from relevo.observe.explain.servers import server
 from relevo.observe.explain.services import keeps_vip_without_servers, not_master_here, service, unmanaged_service
 from relevo.observe.resolve_names import Resolved, resolve
+from relevo.observe.wording import format_duration
 
 Explanation = tuple[str, list[Sentence]]
 """A heading, and the sentences below it."""

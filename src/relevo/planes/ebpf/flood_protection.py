@@ -17,7 +17,7 @@ from heapq import nlargest
 from typing import Final
 
 from relevo.model import FloodProtectionSettings
-from relevo.model.service_table import FloodProtectionState, LimitedSource
+from relevo.model.plane_state import FloodProtectionState, LimitedSource
 from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
 from relevo.planes.ebpf.loader.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import IPV4_OFFSET, KEY, mask_bytes, text_of

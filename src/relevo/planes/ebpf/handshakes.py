@@ -7,7 +7,8 @@ from struct import Struct
 from typing import Final
 
 from relevo.model import Protocol
-from relevo.model.service_table import TRANSLATING, ClientOutcomes, Handshakes, ServerKey, Traffic
+from relevo.model.plane_state import ClientOutcomes, Handshakes, Traffic
+from relevo.model.service_table import TRANSLATING, ServerKey
 from relevo.planes.ebpf.layout import HandshakesValue, OutcomesValue, RefusalsValue
 from relevo.planes.ebpf.loader.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import Server, Service

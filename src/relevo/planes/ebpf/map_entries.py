@@ -18,7 +18,8 @@ import msgspec
 from relevo.errors import PlaneError
 from relevo.host.files.prefix_lists import parse_prefix
 from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey, Tunnel
-from relevo.model.service_table import ServerEntry, ServiceEntry, Traffic, split_netmask
+from relevo.model.plane_state import Traffic
+from relevo.model.service_table import ServerEntry, ServiceEntry, split_netmask
 from relevo.planes.ebpf.layout import (
     MAPPED,
     Counters,

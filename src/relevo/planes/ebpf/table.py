@@ -19,6 +19,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, TunnelChecksum
+from relevo.model.plane_state import Traffic
 from relevo.model.port_ranges import KeyIndex, equivalent_endpoints
 from relevo.model.service_table import (
     TRANSLATING,
@@ -34,7 +35,6 @@ from relevo.model.service_table import (
     ServerState,
     ServiceEntry,
     ServiceState,
-    Traffic,
 )
 from relevo.model.services import PersistenceGroup
 from relevo.planes.ebpf.flood_protection import FloodProtection

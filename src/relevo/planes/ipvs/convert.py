@@ -12,17 +12,9 @@ from typing import Final
 import msgspec
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
+from relevo.model.plane_state import Traffic
 from relevo.model.scheduling import DH_FALLBACK
-from relevo.model.service_table import (
-    Connection,
-    ServerEntry,
-    ServerState,
-    ServiceEntry,
-    ServiceState,
-    Traffic,
-    flag_names,
-    split_netmask,
-)
+from relevo.model.service_table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, flag_names, split_netmask
 from relevo.wire.ipvs_proc import ConnectionLine
 from relevo.wire.netlink import ipvs_netlink as wire
 from relevo.wire.netlink.ipvs_netlink import Counters, Destination, Method, Service, ServiceId, TunnelType

@@ -30,6 +30,7 @@ from relevo.fsm.reporting import internal_error
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
 from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.extensions import Extension
+from relevo.model.plane_state import SyncState
 from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import (
     Connection,
@@ -41,7 +42,6 @@ from relevo.model.service_table import (
     RetainedServers,
     ServerKey,
     ServiceState,
-    SyncState,
     SyncTask,
     Trace,
     TraceDecision,

@@ -13,11 +13,12 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Check, Configuration, Endpoint, RealServer, VirtualServer
 from relevo.model.checks import AgentCheck, MiscCheck, ProbeCheck, TlsCheck
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import CheckName, Consequence, Impact, check_names
+from relevo.model.server_states import Failure
 from relevo.reload.impact.change import Change, ReloadContext
 
 MAX_TRIALS: Final = 64

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Check, Configuration, Endpoint, RealServer, ServiceKey, VirtualServer
 from relevo.model.path_check import PathResult, PathStatus
 from relevo.model.reason import ReasonKind
-from relevo.model.server_states import ServiceStatus
+from relevo.model.server_states import Failure, ServiceStatus
 from relevo.model.services import has_backups
 from relevo.model.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.reload.impact.checks import ChangedCheck, assess_in_pool

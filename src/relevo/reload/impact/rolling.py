@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.peer_compatibility import INSTANCE_SETTINGS
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 
 
 def advert_obstacle(previous: Configuration, new: Configuration) -> str:

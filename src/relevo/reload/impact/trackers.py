@@ -19,7 +19,7 @@ from relevo.model.readiness import Attachment
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Consequence, Impact
 from relevo.model.snapshot import InstanceSnapshot, Snapshot, TrackerSnapshot
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from relevo.model.vrrp_state import VrrpState
 from relevo.reload.impact.checks import assess
 

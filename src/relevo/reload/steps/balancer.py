@@ -17,8 +17,8 @@ from relevo.model.service_table import (
     ServiceState,
 )
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import Effect
+from relevo.node.balancer.inputs import CheckKey
 from relevo.node.balancer.service_pools import Services
 from relevo.node.balancer.table.describe_operations import table_steps
 

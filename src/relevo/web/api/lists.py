@@ -17,9 +17,9 @@ from typing import TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from relevo.model.plane_state import Handshakes
 from relevo.model.problem_kinds import Level
 from relevo.model.server_states import ServerStatus
-from relevo.model.service_table import Handshakes
 from relevo.model.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.observe.health import health_of, worst_check
 from relevo.observe.range_ports import RangePorts

@@ -7,7 +7,7 @@ from typing import Final
 from urllib.parse import urlencode
 
 from relevo.observe import explain
-from relevo.observe.limit_usage import RESOURCE_LABELS
+from relevo.observe.wording import RESOURCE_LABELS
 from relevo.web.flow_diagram import Box, flow
 from relevo.web.page_context import Context, Page
 from relevo.web.rows import ServerRow, ServiceRow, service_rows

@@ -6,9 +6,9 @@ import heapq
 from typing import Final, NamedTuple
 
 from relevo.model.snapshot import Usage
-from relevo.observe.limit_usage import RESOURCE_LABELS
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.sample_history import MAX_SERVICES, Metric, SeriesKey
+from relevo.observe.wording import RESOURCE_LABELS
 from relevo.web.charts import COLOURS, Chart, Curve, Timeline, named_curves, remainder
 from relevo.web.daemon_client import natural_key
 from relevo.web.incidents import incidents

@@ -289,6 +289,11 @@ def add_ipvlan(sequence: int, name: str, base: int, mode: str, group: int | None
     return _add_link(sequence, name, base, group, "ipvlan", data)
 
 
+def add_lone_link(sequence: int, kind: str) -> bytes:
+    """Return the request for a link that needs neither a base nor settings, such as a bridge. It is named after its kind."""
+    return _add_link(sequence, kind, 0, None, kind, b"")
+
+
 def _add_link(sequence: int, name: str, base: int, group: int | None, kind: str, data: bytes, extra: bytes = b"") -> bytes:
     body = _link() + text(_IFLA_IFNAME, name) + u32(_IFLA_LINK, base)
     if group is not None:

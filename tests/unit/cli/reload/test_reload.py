@@ -149,7 +149,7 @@ def test_plan_that_ends_an_outage_reports_client_impact(running: RunningDaemon, 
 
 
 def test_reload_that_times_out_exits_7_but_one_that_is_not_sent_exits_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schema, "LONG_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(schema.Reload, "response_timeout_s", 0.05)
     with private_listener(tmp_path / SOCKET_NAME):
         timed_out = relevo("reload", "--run-dir", tmp_path)
     assert (timed_out.status, "timed out; the reload may still take effect" in timed_out.err) == (7, True)

@@ -17,7 +17,8 @@ from relevo.compat.ipvsadm import daemon_table
 from relevo.compat.ipvsadm.daemon_table import DaemonTable
 from relevo.compat.ipvsadm.program import Program
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey
-from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.plane_state import Traffic
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.planes.refusals import Kind
 from relevo.wire.ipvs_proc import ConnectionLine
 from relevo.wire.netlink.ipvs_netlink import Daemon, DaemonState

@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.model import Endpoint, Script, Tracked, TrackerKind
-from relevo.model.trackers import PassesOn
+from relevo.model.tracker_kinds import PassesOn
 from tests.unit.config.compile_shortcuts import SECURED, Like, compiled
 
 TCP = "TCP_CHECK {\nconnect_port 80\n}"

@@ -17,9 +17,10 @@ from relevo.daemon.balancer.ipc_messages import FromWorker, UseOverrides
 from relevo.daemon.balancer.worker import BalancerWorker
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.host_setup import EchoRequests
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.model.server_states import Failure
 from relevo.model.single_writer import Eligibility, WriterMemory
 from relevo.node.balancer.effects import RememberWriters
 from relevo.node.balancer.inputs import ServersReady, UseConfiguration

@@ -11,7 +11,7 @@ import pytest
 from relevo.daemon.balancer import connection_sync
 from relevo.daemon.balancer.ipc_messages import SyncChanged
 from relevo.fsm.events import Log
-from relevo.model.service_table import SyncRole, SyncState
+from relevo.model.plane_state import SyncRole, SyncState
 from relevo.node.vrrp.inputs import Synced
 
 LOGGED = [Log("connection sync: this node may be missing connections"), SyncChanged(in_sync=False)]

@@ -8,10 +8,10 @@ import socket
 import pytest
 
 from relevo.daemon.balancer import reload_responses
-from relevo.fsm.check import Failure
 from relevo.host.files.health_check_files import CheckFiles
 from relevo.model import Endpoint, TcpCheck
 from relevo.model.checks import EVENT_DRIVEN, SmtpCheck
+from relevo.model.server_states import Failure
 
 
 def test_each_check_gets_a_result_and_an_unresponsive_server_times_out(monkeypatch: pytest.MonkeyPatch) -> None:

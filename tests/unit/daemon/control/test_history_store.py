@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from relevo.api.schema import Events
+from relevo.api.event_requests import Events
 from relevo.daemon.control.history_store import HistoryStore
 from relevo.observe.event_history import EventKind
 

@@ -21,9 +21,9 @@ from relevo.errors import ControlError
 from relevo.host.files.secret_files import Key
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.cluster_commands import NodeProgress, Outcome, PeerOutcome, Phase, ReloadAction, ReloadCommand
-from relevo.model.compared_settings import Section
 from relevo.model.config_diff import Difference
 from relevo.model.configuration import Directors
+from relevo.model.readiness import Section
 from relevo.model.reload import Step, StepAction
 from relevo.node.cluster import cluster_command, hello
 from tests.unit.observe.snapshots import DOWN, PEER, node, router, server, service

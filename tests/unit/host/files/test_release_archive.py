@@ -41,7 +41,7 @@ def test_replaced_removed_and_added_files_do_not_affect_a_process(
 
     def upgrade() -> object:
         package = install(tmp_path, "old", "replaced", "removed")
-        release_archive.create(["toy"])
+        release_archive.use(*release_archive.create(["toy"]))
         install(tmp_path, "new", "replaced", "added")
         return [release_of(name) for name in ("replaced", "removed", "added")], release_archive.read_directory(package / "data")
 
@@ -51,7 +51,8 @@ def test_replaced_removed_and_added_files_do_not_affect_a_process(
 def test_removed_extension_module_is_loaded_from_the_archive(tmp_path: Path) -> None:
     shutil.copytree(Path(importlib.import_module("markupsafe").__file__ or "").parent, tmp_path / "markupsafe")
     script = (
-        "import shutil; from relevo.host.files import release_archive; release_archive.create(['markupsafe']); "
+        "import shutil; from relevo.host.files import release_archive; "
+        "release_archive.use(*release_archive.create(['markupsafe'])); "
         "shutil.rmtree('markupsafe'); import markupsafe._speedups as module; print(module.__file__, module.__name__)"
     )
     done = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -63,7 +64,7 @@ def test_archive_is_read_only_and_a_sandboxed_process_has_no_access(tmp_path: Pa
     install(tmp_path, "old", "late")
 
     def confined() -> object:
-        release_archive.create(["toy"])
+        release_archive.use(*release_archive.create(["toy"]))
         (descriptor,) = release_archive.descriptors()
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.write(descriptor, b"code")

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.cluster.peer_sockets import HeartbeatSocket, HelloSocket, PortKeeper, local_address_and_peers
+from relevo.daemon.cluster.peer_sockets import HeartbeatSocket, HelloSocket, PortKeeper
 from relevo.errors import HostError
 from relevo.fsm.heartbeat import LOST_AFTER, POLL_INTERVAL_S
+from relevo.host.network.director_addresses import local_address_and_peers
 from relevo.node.cluster.hello import PORT, Hello
 from relevo.node.vrrp.inputs import HelloReceived
 from tests.conftest import shell

@@ -4,9 +4,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, ServerMode, ServerOverride, VirtualAddress, VrrpInstance
 from relevo.model.checks import RedisCheck
+from relevo.model.server_states import Failure
 from relevo.node.balancer.effects import StartProbe
 from relevo.node.balancer.inputs import BalancerState, ProbeFinished, TableReconciled, UseConfiguration, UseOverrides
 from relevo.node.balancer.table.reconciler import Batch, ObservedTable, Round

@@ -3,7 +3,7 @@
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.model import Configuration, Endpoint, HttpCheck, Protocol, RealServer, TcpCheck, Url, VirtualServer
 from relevo.model.checks import CheckTiming
-from relevo.model.service_table import Handshakes
+from relevo.model.plane_state import Handshakes
 from relevo.observe.balancer_snapshot import ServiceView
 from tests.sim.service_host import ServiceHost
 

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from relevo.fsm.check import Failure, Result, Weight
+from relevo.fsm.check import Result, Weight
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.fsm.pool import CheckUpdate, State
 from relevo.fsm.reporting import ClearProblem, ProblemLog, RaiseProblem
@@ -29,23 +29,16 @@ from relevo.model import (
 )
 from relevo.model.checks import AgentCheck, BfdCheck, FileCheck, MiscCheck
 from relevo.model.extensions import Extension
+from relevo.model.plane_state import SyncRole
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload import CheckName, StepAction
-from relevo.model.service_table import (
-    AddServer,
-    AddService,
-    DeleteService,
-    ServerEntry,
-    ServerState,
-    ServiceEntry,
-    ServiceState,
-    SyncRole,
-)
+from relevo.model.server_states import Failure
+from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.checks.schedule_checks import CheckKey
 from relevo.node.balancer.effects import CancelProbe, ReconcileTable, ServerFound, ServiceFound, StartProbe
 from relevo.node.balancer.inputs import (
+    CheckKey,
     MasterInstances,
     PlaneFailed,
     ProbeFinished,

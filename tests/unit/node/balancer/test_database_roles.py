@@ -2,13 +2,14 @@
 
 import pytest
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, ServerChanged, StandbyChanged
 from relevo.fsm.reporting import ProblemLog
 from relevo.model import Endpoint, ServerMode, ServerOverride
 from relevo.model.checks import HttpCheck, TcpCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import ReasonKind
+from relevo.model.server_states import Failure
 from relevo.node.balancer.inputs import RestoredState, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import derived_problems

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from relevo.fsm.events import Log
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import FloodProtectionState, LimitedSource, ServiceEntry, ServiceState
+from relevo.model.plane_state import FloodProtectionState, LimitedSource
+from relevo.model.service_table import ServiceEntry, ServiceState
 from relevo.node.balancer.flood_reports import LOG_INTERVAL_S, MAX_NAMED, FloodProtectionChanged, FloodProtectionMonitor
 
 FAST = LimitedSource(source="198.51.100.7", refused=9)

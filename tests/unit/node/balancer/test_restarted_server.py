@@ -2,7 +2,8 @@
 
 import pytest
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
+from relevo.model.server_states import Failure
 from relevo.node.balancer.checks.schedule_checks import Checks
 from tests.unit.config.compile_shortcuts import with_server
 

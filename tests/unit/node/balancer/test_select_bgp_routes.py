@@ -8,8 +8,9 @@ from relevo.fsm.reporting import ProblemLog
 from relevo.model import Endpoint, Protocol, ServiceKey, VirtualAddress, VrrpInstance
 from relevo.model.bgp import GRACEFUL_SHUTDOWN, Announcement, Bgp, BgpRoute
 from relevo.model.discovery import Discovery
+from relevo.model.plane_state import Traffic
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.node.balancer.inputs import DrainRoutes, PlaneFailed, RoutesInstalled, TableReconciled
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged, WithholdReason
 from relevo.node.vrrp.effects import LocalAddresses

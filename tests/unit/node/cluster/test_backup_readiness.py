@@ -3,10 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import HostReadiness, Readiness
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.server_states import Failure
 from relevo.model.snapshot import TrackerSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from relevo.node.cluster.backup_readiness import (
     differs_from_healthy_master,

@@ -6,12 +6,13 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.cluster_commands import Outcome
-from relevo.model.readiness import Readiness
+from relevo.model.readiness import MAX_MASTERS, MAX_NAME, Readiness
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.single_writer import MAX_CHANGES, MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
 from relevo.node.cluster import cluster_command
-from relevo.node.cluster.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
+from relevo.node.cluster.hello import MAX_HELLO, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport
 from relevo.node.cluster.hello_datagram import decode, encode
+from relevo.non_utf8 import truncate
 
 ADDRESSES = ("10.0.0.1", "10.0.0.2")
 FIRST = ("lb1", 1e9, 7, "services", "table", 1, ("192.0.2.1/32",), 12)

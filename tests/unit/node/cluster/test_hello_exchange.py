@@ -3,10 +3,11 @@
 from types import SimpleNamespace
 
 from relevo.model import Configuration, GlobalDefs
+from relevo.model.readiness import MAX_MASTERS
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp_state import VrrpState
 from relevo.node.cluster.config_consistency import ServiceStatus, declared_digest, table_digest
-from relevo.node.cluster.hello import MAX_MASTERS, MAX_PREFIXES, MAX_TEXT
+from relevo.node.cluster.hello import MAX_PREFIXES, MAX_TEXT
 from relevo.node.cluster.hello_exchange import HealthSummary, HelloSender, StepDownReasons
 from tests.unit.node.balancer.scenario import configuration_of, server, service
 

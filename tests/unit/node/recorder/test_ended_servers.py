@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.cli.replay import events_of
-from relevo.fsm.check import Failure
+from relevo.model.server_states import Failure
 from relevo.node.balancer.connections import reset_policy
 from relevo.node.balancer.inputs import BalancerState
 from relevo.node.recorder import ring_buffer

@@ -11,7 +11,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
-from relevo.model.service_table import SyncRole, SyncTask
+from relevo.model.plane_state import SyncRole
+from relevo.model.service_table import SyncTask
 from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import coordinator
 from relevo.planes.ipvs.handover.coordinator import ACCEPT_S, Handover

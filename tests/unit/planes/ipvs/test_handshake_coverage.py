@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.model.service_table import ClientOutcomes
+from relevo.model.plane_state import ClientOutcomes
 from relevo.planes.ipvs.handshakes.counters import Coverage
 
 

@@ -15,6 +15,7 @@ from relevo.firewall.snat_rules import SnatRules
 from relevo.host.network import conntrack, original_settings
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl
 from relevo.model.ended_connections import EndedConnection
+from relevo.model.plane_state import SyncRole
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -23,7 +24,6 @@ from relevo.model.service_table import (
     EditServer,
     ServerEntry,
     ServiceEntry,
-    SyncRole,
     SyncTask,
 )
 from relevo.planes.ipvs.ending.end_connections import Target, TranslatedSources

@@ -14,10 +14,10 @@ from relevo.errors import PlaneError
 from relevo.host.network import original_settings
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, Tunnel, TunnelChecksum, TunnelKind
 from relevo.model.extensions import Extension
+from relevo.model.plane_state import ClientOutcomes, SyncRole
 from relevo.model.service_table import (
     AddServer,
     AddService,
-    ClientOutcomes,
     DeleteServer,
     EditServer,
     EditService,
@@ -26,7 +26,6 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
     ServiceState,
-    SyncRole,
     SyncTask,
     TraceDecision,
 )

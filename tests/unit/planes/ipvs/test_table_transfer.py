@@ -13,7 +13,8 @@ from relevo.daemon.balancer.ipc_messages import CompleteSync
 from relevo.errors import PlaneError
 from relevo.fsm.reporting import Incident
 from relevo.model import Endpoint, Protocol, ServiceKey, Sysctl
-from relevo.model.service_table import AddService, ServiceEntry, SyncRole, SyncTask
+from relevo.model.plane_state import SyncRole
+from relevo.model.service_table import AddService, ServiceEntry, SyncTask
 from relevo.node.vrrp.inputs import PlaneReady
 from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import sync_daemons, table_transfer

@@ -7,7 +7,8 @@ import socket
 from collections.abc import Callable
 
 from relevo.model import Endpoint
-from relevo.model.service_table import ClientOutcomes, Handshakes, ServerEntry, ServerKey
+from relevo.model.plane_state import ClientOutcomes, Handshakes
+from relevo.model.service_table import ServerEntry, ServerKey
 from tests.unit.planes.proxy.harness import SERVERS, Backend, ProxyProcess, closed_port_server, dial, echo, greeting
 
 

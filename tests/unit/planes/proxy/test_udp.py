@@ -9,7 +9,8 @@ from collections.abc import Iterator
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import ClientOutcomes, DeleteService
+from relevo.model.plane_state import ClientOutcomes
+from relevo.model.service_table import DeleteService
 from relevo.planes.proxy.ipc_messages import Unserved, pack
 from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import SERVERS, DatagramBackend, ProxyProcess, closed_port_server

@@ -126,7 +126,7 @@ class NodeProcess:
 
     def request(self, request: schema._Request[T]) -> T:
         """Send a request to the node's daemon."""
-        return cast("T", self._call(_Control(cast("schema.Request", request)), schema.RESPONSE_TYPES[type(request)]))
+        return cast("T", self._call(_Control(cast("schema.Request", request)), request.response_type()))
 
     def run(self, step: HostStep) -> list[str]:
         """Return the lines that describe what is in the way."""

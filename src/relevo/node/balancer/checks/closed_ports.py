@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Check, Endpoint, Protocol
 from relevo.model.checks import UdpCheck
+from relevo.model.server_states import Failure
 from relevo.model.service_table import ServerKey
-from relevo.node.balancer.checks.schedule_checks import CheckKey
+from relevo.node.balancer.inputs import CheckKey
 from relevo.node.balancer.service_pools import Services
 
 VALID_S: Final = 3.0

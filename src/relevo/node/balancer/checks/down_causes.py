@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from relevo.fsm.check import Cause, Failure, Result
+from relevo.fsm.check import Cause, Result
+from relevo.model.server_states import Failure
 from relevo.node.balancer.checks.schedule_checks import CheckRunner
 from relevo.node.balancer.writer.writer_checks import Condition, classify
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from relevo.fsm.pool import PoolMachine
-from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner
+from relevo.node.balancer.checks.schedule_checks import CheckRunner
+from relevo.node.balancer.inputs import CheckKey
 
 
 class InitialChecks:

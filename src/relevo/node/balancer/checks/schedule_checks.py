@@ -22,17 +22,19 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from copy import copy
 from heapq import heappop, heappush
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm import check as checking
-from relevo.fsm.check import Cause, CheckMachine, Failure, Result, Weight
+from relevo.fsm.check import Cause, CheckMachine, Result, Weight
 from relevo.model import Check, Endpoint, Forwarding, RealServer, TrackerKind, VirtualServer
 from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, TrackerCheck
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.reload import CheckName, check_names
+from relevo.model.reload import check_names
+from relevo.model.server_states import Failure
+from relevo.node.balancer.inputs import CheckKey
 
 FIRST_CHECK_S: Final = 1.0
 """Delay of the first check after startup. A random part of the warm-up is added, as in keepalived."""
@@ -47,14 +49,6 @@ LONG_SLOT, LONG_DELAY_S = 4, 1.0
 
 LATE_SAMPLES: Final = 2000
 """How many recent probes ``lateness_s`` covers."""
-
-
-class CheckKey(NamedTuple):
-    """The identity of a check across reloads."""
-
-    service: str
-    server: Endpoint
-    check: CheckName
 
 
 class Trigger(msgspec.Struct):

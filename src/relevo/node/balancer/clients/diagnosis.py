@@ -28,9 +28,9 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.path_check import ClientSample, PathResult
+from relevo.model.plane_state import Handshakes
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import ReasonKind
-from relevo.model.service_table import Handshakes
 from relevo.node.balancer.clients.history import Interval
 from relevo.node.balancer.clients.outage_rule import MIN_FAILURES, Evidence, Failures, Findings, Outage, judge
 

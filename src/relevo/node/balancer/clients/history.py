@@ -17,8 +17,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.plane_state import ClientOutcomes, Handshakes, Traffic, increase
 from relevo.model.scheduling import ANY_HASH, has_trait
-from relevo.model.service_table import ClientOutcomes, Handshakes, ServerKey, ServerState, ServiceState, Traffic, increase
+from relevo.model.service_table import ServerKey, ServerState, ServiceState
 from relevo.node.balancer.inputs import CountersRead
 
 MIN_INTERVAL_S: Final = 4.0

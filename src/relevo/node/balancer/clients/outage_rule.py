@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.model.path_check import CLIENT_PLACEHOLDER, ClientSample, PathResult, PathStatus, command_on_server, forwarding_sysctl
+from relevo.model.plane_state import Handshakes
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import TRANSLATING, Handshakes, ServiceState
+from relevo.model.service_table import TRANSLATING, ServiceState
 from relevo.node.balancer.clients.history import Interval, ServiceHistory
 from relevo.node.balancer.clients.traffic_problems import mostly_fail, unexplained_timeouts
 from relevo.node.balancer.inputs import CountersRead, Diagnosed

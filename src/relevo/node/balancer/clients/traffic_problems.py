@@ -17,9 +17,10 @@ from typing import Final, NamedTuple
 from relevo.fsm.pool import PoolMachine
 from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.path_check import FORWARDING_FAULTS, PathResult, PathStatus, command_on_server
+from relevo.model.plane_state import Handshakes
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.scheduling import ANY_HASH, has_trait
-from relevo.model.service_table import TRANSLATING, Handshakes
+from relevo.model.service_table import TRANSLATING
 from relevo.node.balancer.clients.history import MIN_INTERVAL_S, ServiceHistory
 
 FAILURE_DELAY_S: Final = 4.0

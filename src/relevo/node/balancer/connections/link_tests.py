@@ -22,8 +22,9 @@ from relevo.fsm.pool import PoolMachine
 from relevo.model import RealServer
 from relevo.model.checks import AgentCheck, NetworkCheck, UdpCheck
 from relevo.model.reload import CheckName, check_names
-from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner, Checks
+from relevo.node.balancer.checks.schedule_checks import CheckRunner, Checks
 from relevo.node.balancer.connections.reset_policy import LINK_FAILURES
+from relevo.node.balancer.inputs import CheckKey
 
 MAX_REFERENCES: Final = 3
 """The checks that are run early for one failed server. A few suffice even if a second server fails at the same time."""

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.pool import PoolMachine
 from relevo.fsm.pool_entries import at_port
 from relevo.fsm.server_health import ServerHealth
@@ -24,8 +24,10 @@ from relevo.model.checks import DatabaseCheck
 from relevo.model.ended_connections import EndedServers
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import check_names
+from relevo.model.server_states import Failure
 from relevo.model.service_table import DeleteServer, Operation, RetainedServers, ServerEntry, ServerKey, ServiceState
-from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner
+from relevo.node.balancer.checks.schedule_checks import CheckRunner
+from relevo.node.balancer.inputs import CheckKey
 
 LINK_FAILURES: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL_ERROR))
 """The failures that a broken link can also cause. A failed script is excluded: it may mean that a database is no longer the

@@ -11,7 +11,8 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.service_table import AddService, DeleteServer, DeleteService, Operation, ServiceState, Traffic
+from relevo.model.plane_state import Traffic
+from relevo.model.service_table import AddService, DeleteServer, DeleteService, Operation, ServiceState
 
 CounterKey = tuple[ServiceKey, Endpoint | None]
 """Identifies the counters of a server of a service, or with ``None`` those of the service itself."""

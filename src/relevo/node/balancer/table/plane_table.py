@@ -9,8 +9,9 @@ from relevo.fsm.events import Log
 from relevo.fsm.reporting import ProblemLog, raise_or_clear
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl, VrrpInstance
 from relevo.model.extensions import Extension, allowed_extensions
+from relevo.model.plane_state import SyncRole
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_table import Operation, ServiceState, SyncRole, SyncTask
+from relevo.model.service_table import Operation, ServiceState, SyncTask
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.effects import Effect, ReconcileTable
 from relevo.node.balancer.flood_reports import FloodProtectionMonitor

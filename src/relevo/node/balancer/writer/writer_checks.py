@@ -12,16 +12,17 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.fsm.check import Failure
 from relevo.fsm.pool import PoolMachine
 from relevo.model import Endpoint
 from relevo.model.checks import PRIMARY, Check, DatabaseCheck, TrackerCheck
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import check_names
+from relevo.model.server_states import Failure
 from relevo.model.services import UNLISTED_SOURCE
-from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner, Checks
+from relevo.node.balancer.checks.schedule_checks import CheckRunner, Checks
 from relevo.node.balancer.connections.reset_policy import LINK_FAILURES
 from relevo.node.balancer.effects import CancelProbe, Effect
+from relevo.node.balancer.inputs import CheckKey
 
 _WRONG_REPLIES: Final = (Failure.QUERY_FAILED, Failure.STATUS, Failure.REGEX, Failure.DIGEST, Failure.WRONG_REPLY)
 _ROLE_FAILURES: Final = (Failure.WRONG_ROLE, Failure.SCRIPT_FAILED, Failure.NUMBER_IN_A_FILE, Failure.AGENT_SAYS, *_WRONG_REPLIES)

@@ -44,7 +44,7 @@ def has_given_up(router: Router) -> bool:
 
 
 def select_successor(router: Router, others: list[PeerInstance], peer_count: int) -> str:
-    """Return the source of the backup that would win the election (RFC 9568 §6.4.3); empty unless every peer's status is known."""
+    """Return the source of the backup that wins the election (RFC 9568 §6.4.3); empty unless every peer's status is known."""
     if router.machine.state not in (VrrpState.LEAVING, VrrpState.HANDING_OVER):
         return ""
     if len(others) < peer_count or not all(other.peer.is_on_time for other in others):

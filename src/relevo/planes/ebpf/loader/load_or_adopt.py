@@ -34,9 +34,10 @@ from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.loader.libbpf import Object, read_object, read_objects
 from relevo.planes.ebpf.loader.loaded_instance import LINKS, Instance
 from relevo.planes.ebpf.loader.map_sizes import Sizes
-from relevo.planes.ebpf.loader.pins import ROOT, ensure_bpf_fs, remove_pins
+from relevo.planes.ebpf.loader.pins import ensure_bpf_fs, remove_pins
 from relevo.planes.ebpf.object_paths import REQUIRED, object_file
 from relevo.planes.ebpf.syscall import Map
+from relevo.planes.registry import BPF_FILE_SYSTEM
 
 STAGING: Final = "staging"
 LOADING_THREADS: Final = 2
@@ -84,7 +85,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
 
 def try_load() -> float:
     """Load every program without attaching it; return the seconds it took. ``PlaneError`` with the end of the verifier's log."""
-    path = ROOT / "relevo" / f"trial-{os.getpid()}"
+    path = BPF_FILE_SYSTEM / "relevo" / f"trial-{os.getpid()}"
     started = time.monotonic()
     try:
         open_instance(path, TRIAL_SIZES).close()

@@ -13,13 +13,13 @@ from typing import Final
 
 from relevo.errors import PlaneError
 from relevo.host import libc
+from relevo.planes.registry import BPF_FILE_SYSTEM
 
-ROOT: Final = Path("/sys/fs/bpf")
 BPF_FS_MAGIC: Final = 0xCAFE4A11
 """The file system type that statfs(2) returns for a BPF file system."""
 
 
-def ensure_bpf_fs(root: Path = ROOT) -> None:
+def ensure_bpf_fs(root: Path = BPF_FILE_SYSTEM) -> None:
     """Mount a BPF file system at ``root`` unless one is mounted; ``PlaneError`` on failure."""
     try:
         if libc.file_system_type(str(root)) == BPF_FS_MAGIC:
@@ -37,8 +37,12 @@ def chown_pins(path: Path, uid: int, gid: int) -> None:
     The balancer process switches to that user after loading the programs, and must still pin links for new interfaces.
     """
     # systemd mounts the file system with mode 0700. The search permission allows neither listing it nor creating pins in it.
-    if path.is_relative_to(ROOT) and uid != os.geteuid() and not (mode := ROOT.stat().st_mode) & stat.S_IXOTH:
-        ROOT.chmod(mode | stat.S_IXOTH)
+    if (
+        path.is_relative_to(BPF_FILE_SYSTEM)
+        and uid != os.geteuid()
+        and not (mode := BPF_FILE_SYSTEM.stat().st_mode) & stat.S_IXOTH
+    ):
+        BPF_FILE_SYSTEM.chmod(mode | stat.S_IXOTH)
     os.lchown(path.parent, uid, gid)
     os.lchown(path, uid, gid)
     # The tree may already belong to that user, so no symbolic link in it is followed.

@@ -22,7 +22,8 @@ from relevo.fsm import sync_states
 from relevo.fsm.sync_peers import SyncPeers
 from relevo.host.files.secret_files import get_key
 from relevo.host.sockets.sync_socket import SyncReceiver, SyncSender, interface_index
-from relevo.model.service_table import SyncPeer, SyncRole, SyncState, SyncTask
+from relevo.model.plane_state import SyncPeer, SyncRole, SyncState
+from relevo.model.service_table import SyncTask
 from relevo.node.socket_flood_guard import SAMPLE, FloodGuard
 from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.loader.loaded_instance import Instance

@@ -20,7 +20,8 @@ from typing import Final
 from msgspec.structs import astuple, replace
 
 from relevo.model import Configuration, Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import AddService, DeleteService, Desired, EditService, Operation, ServiceState, Traffic
+from relevo.model.plane_state import Traffic
+from relevo.model.service_table import AddService, DeleteService, Desired, EditService, Operation, ServiceState
 from relevo.model.services import MarkChain, PersistenceGroup
 from relevo.node.balancer.table.operations import reconcile
 from relevo.planes import port_set

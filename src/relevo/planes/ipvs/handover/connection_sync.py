@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from relevo.errors import PlaneError
 from relevo.model.extensions import Extension
-from relevo.model.service_table import ServiceState, SyncRole, SyncState, SyncTask
+from relevo.model.plane_state import SyncRole, SyncState
+from relevo.model.service_table import ServiceState, SyncTask
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import sync_daemons

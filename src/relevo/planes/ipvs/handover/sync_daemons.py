@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from relevo.host.sockets.sync_socket import SyncSender
 from relevo.model import ServiceKey
 from relevo.model.configuration import KERNEL_TIMEOUTS
-from relevo.model.service_table import ServiceState, SyncRole, SyncState, SyncTask
+from relevo.model.plane_state import SyncRole, SyncState
+from relevo.model.service_table import ServiceState, SyncTask
 from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.handover.marked_connections import MarkedConnections
 from relevo.planes.ipvs.kernel import KernelIpvs, is_backup_only, read_sysctl

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from relevo.host.network.neighbour_table import mac_addresses
 from relevo.model import Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import TRANSLATING, ClientOutcomes, ServerKey, ServerState, ServiceEntry, ServiceState, increase
+from relevo.model.plane_state import ClientOutcomes, increase
+from relevo.model.service_table import TRANSLATING, ServerKey, ServerState, ServiceEntry, ServiceState
 from relevo.planes.ipvs.handshakes.keys import Addresses, Keys, Table
 from relevo.planes.ipvs.handshakes.maps import HandshakeMaps
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 from ctypes import Structure, c_uint8, c_uint16, c_uint32, c_uint64, sizeof
 from typing import Final
 
-from relevo.model.service_table import ClientOutcomes, Handshakes
+from relevo.model.plane_state import ClientOutcomes, Handshakes
 from relevo.planes.ebpf.object_paths import IPVS_HANDSHAKES
 from relevo.planes.ebpf.ring_buffer import NotificationRing
 from relevo.planes.ebpf.shared_arrays import MmapArray

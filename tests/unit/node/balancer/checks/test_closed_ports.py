@@ -3,8 +3,9 @@
 import pytest
 
 from relevo.config import compile_text
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.server_states import Failure
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.checks.closed_ports import VALID_S, ClosedPorts
 from relevo.node.balancer.inputs import HandshakesFailing, UseConfiguration

@@ -2,9 +2,10 @@
 
 import pytest
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged
 from relevo.model.discovery import FoundServer
+from relevo.model.server_states import Failure
 from relevo.node.discovery.discovered_servers import DiscoveredServers
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import derived_problems

@@ -5,9 +5,10 @@ import itertools
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result, State
+from relevo.fsm.check import Result, State
 from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, TcpCheck
 from relevo.model.checks import FileCheck
+from relevo.model.server_states import Failure
 from relevo.node.balancer.checks.passive_checks import MAX_PER_S, MIN_INTERVAL_S, MIN_QUIET_S
 from relevo.node.balancer.inputs import HandshakesFailing, ProbeFinished
 from tests.sim.service_host import ServiceHost

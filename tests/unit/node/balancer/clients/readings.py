@@ -2,8 +2,9 @@
 
 from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.model.path_check import ClientSample, PathResult, PathStatus
+from relevo.model.plane_state import ClientOutcomes, Handshakes
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import ClientOutcomes, Handshakes, ServerEntry, ServerState, ServiceEntry, ServiceState
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.node.balancer.clients.history import Interval
 from tests.unit.node.balancer.scenario import VIP, at
 

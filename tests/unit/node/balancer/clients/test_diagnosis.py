@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from relevo.model import Forwarding
+from relevo.model.plane_state import Handshakes
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import ReasonKind as Cause
-from relevo.model.service_table import Handshakes
 from relevo.node.balancer.clients.diagnosis import DiagnosisMachine, State, Symbol
 from relevo.node.balancer.clients.history import ServiceHistory
 from relevo.node.balancer.clients.outage_rule import Evidence, Findings

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import astuple, replace
 
 from relevo.model import Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import ClientOutcomes, Handshakes, Traffic, increase
+from relevo.model.plane_state import ClientOutcomes, Handshakes, Traffic, increase
 from relevo.node.balancer.clients.history import (
     ClientHistory,
     HandshakeTotals,

@@ -9,10 +9,11 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Forwarding, GlobalDefs, Protocol, ServiceKey, VirtualAddress, VrrpInstance
 from relevo.model.checks import DnsCheck, HttpCheck, TcpCheck, UdpCheck
 from relevo.model.path_check import ClientSample, PathResult, PathStatus
+from relevo.model.plane_state import ClientOutcomes, FloodProtectionState, Handshakes, Traffic
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason
 from relevo.model.reason import ReasonKind as Cause
-from relevo.model.service_table import AddServer, ClientOutcomes, FloodProtectionState, Handshakes, Traffic
+from relevo.model.service_table import AddServer
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.clients.monitor import ClientMonitor
 from relevo.node.balancer.effects import ReconcileTable, StartDiagnosis

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from relevo.model import Forwarding
 from relevo.model.path_check import PathResult, PathStatus
+from relevo.model.plane_state import FloodProtectionState, Handshakes, LimitedSource
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import Reason
 from relevo.model.reason import ReasonKind as Cause
-from relevo.model.service_table import FloodProtectionState, Handshakes, LimitedSource
 from relevo.node.balancer.clients.history import ServiceHistory
 from relevo.node.balancer.clients.outage_rule import Evidence, Failures, Findings, judge, silent_server
 from relevo.node.balancer.inputs import CountersRead, Diagnosed

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model import Forwarding, Protocol, ServiceKey, VirtualAddress, VrrpInstance
+from relevo.model.plane_state import Handshakes
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import Handshakes
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.clients.history import ServerInterval, ServiceHistory
 from relevo.node.balancer.clients.traffic_problems import (

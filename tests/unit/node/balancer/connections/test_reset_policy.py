@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, GlobalDefs, Protocol, ServerMode, ServerOverride, Sysctl
+from relevo.model.server_states import Failure
 from relevo.model.sysctls import EXPIRE_NODEST_CONN
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect, ReconcileTable, StartProbe

@@ -1,6 +1,7 @@
 """Manual changes of a table: services that a reload keeps, and counters since they were zeroed."""
 
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
+from relevo.model.plane_state import Traffic
 from relevo.model.service_table import (
     AddService,
     DeleteServer,
@@ -9,7 +10,6 @@ from relevo.model.service_table import (
     ServerState,
     ServiceEntry,
     ServiceState,
-    Traffic,
 )
 from relevo.node.balancer.table.ipvsadm_changes import ManualChanges
 

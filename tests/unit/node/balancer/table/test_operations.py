@@ -2,6 +2,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.plane_state import Traffic
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -14,7 +15,6 @@ from relevo.model.service_table import (
     ServerState,
     ServiceEntry,
     ServiceState,
-    Traffic,
 )
 from relevo.node.balancer.table.operations import reconcile
 from relevo.planes.user_space_table import ServiceTable

@@ -3,11 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident
 from relevo.model import Endpoint, Forwarding, GlobalDefs, Protocol, Script, ServerMode, VrrpNotify
+from relevo.model.plane_state import Traffic
 from relevo.model.problem_kinds import IncidentKind
+from relevo.model.server_states import Failure
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -18,7 +20,6 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
     ServiceState,
-    Traffic,
 )
 from relevo.model.sysctls import EXPIRE_NODEST_CONN
 from relevo.node.balancer.effects import ReconcileTable

@@ -6,13 +6,15 @@ import zlib
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import Result
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model import ServerMode, ServerOverride
 from relevo.model.checks import RedisCheck
+from relevo.model.plane_state import Traffic
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import ServerState, ServiceState, Traffic
+from relevo.model.server_states import Failure
+from relevo.model.service_table import ServerState, ServiceState
 from relevo.model.services import UNLISTED_SOURCE
 from relevo.model.single_writer import Rank, WriterChoice, WriterClaim, WriterVersion
 from relevo.node.balancer.effects import CancelProbe, ReconcileTable, StartProbe
