@@ -40,12 +40,20 @@ class CheckedPorts(Component):
         self._ports: tuple[CheckedPort, ...] = ()
         self._opened: set[str] = set()
         self._wake = asyncio.Event()
+        self._is_current = False
 
     def start(self) -> None:
         self._opened.clear()  # a reload accepts a port that the operator has closed on every node
         self._wake.set()
         if self._task is None:
             self._task = self.daemon.start_task(self._monitor(), "checked ports")
+
+    def request_results(self) -> None:
+        self._is_current = False
+        self._wake.set()
+
+    def has_results(self) -> bool:
+        return self._is_current
 
     async def shutdown(self) -> None:
         if self._task is not None:
@@ -72,6 +80,7 @@ class CheckedPorts(Component):
                 self._ports = ports
                 self.daemon.broadcast(CheckedPortsChanged())
             previous = found
+            self._is_current = list(ports) == found and not self._wake.is_set()  # no obstacle awaits its second round
             await is_set_within(self._wake, min(max(INTERVAL_S, cpu_s / MAX_CPU_SHARE), MAX_INTERVAL_S))
 
     def _timed_evaluation(self) -> tuple[list[CheckedPort], float]:

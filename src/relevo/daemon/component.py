@@ -55,6 +55,7 @@ class Component:
 
         start     ``open``, ``augment``, ``configure``, ``start``
         reload    ``augment``, ``configure``, ``start``; then the workers report their steps; ``reloaded``
+        verify    after a reload, ``request_results``; then ``has_results``, repeatedly
         plan      ``augment``, ``dry_run``
         stop      ``prepare_stop``, ``shutdown``; both in reverse order
     """
@@ -84,6 +85,13 @@ class Component:
 
     def reloaded(self) -> None:
         """Finish a reload after the workers have reported, for example by replacing a worker."""
+
+    def request_results(self) -> None:
+        """Begin to collect results for ``has_results``, because a verified reload has been applied completely."""
+
+    def has_results(self) -> bool:
+        """Whether each periodic check of the node's own service has run since ``request_results``, with a final result."""
+        return True
 
     def current_events(self) -> Iterable[object]:
         """Return the broadcast events that still apply, for a component that is created after the start."""

@@ -109,6 +109,13 @@ class TrackersComponent(Component):
             case SessionChanged(name=name, up=up):
                 self.trackers.session_changed(name, up)
 
+    def request_results(self) -> None:
+        self.trackers.request_results(time.monotonic())
+        self._execute([])  # sets the timer
+
+    def has_results(self) -> bool:
+        return self.trackers.has_results()
+
     def check_ended(self, run: int, result: Result) -> None:
         if not self._stopped:
             self._execute(self.trackers.check_ended(run, result, time.monotonic()))

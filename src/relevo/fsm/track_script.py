@@ -14,6 +14,7 @@ With ``tolerates_suspicion``, timeouts and errors are judged by their duration i
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Callable
 from typing import ClassVar, Final
 
@@ -58,6 +59,7 @@ class ScriptMachine:
         self.evidence: Evidence | None = None  # of the last result, if that is a failure
         self.failing_since = now  # with ``evidence``: the start of the first of the consecutive failed runs
         self._use_thresholds = script.init_fail  # whether ``rise`` and ``fall`` apply to the next result
+        self._result_started_at = -math.inf
         self._streak = 0  # consecutive results that contradict the status
 
     @property
@@ -69,6 +71,10 @@ class ScriptMachine:
     def is_falling(self) -> bool:
         """Whether it is up, but its last run has failed."""
         return self.state is UP and self._streak > 0
+
+    def is_steady_since(self, time: float) -> bool:
+        """Whether the last result is of a run that started at or after ``time``, and agrees with the status."""
+        return self._result_started_at >= time and not self._streak
 
     @property
     def limit_s(self) -> float:
@@ -116,7 +122,7 @@ class ScriptMachine:
     def receive(self, reason: Reason | str, now: float, evidence: Evidence = Evidence.PROOF) -> bool:
         """Process the result of a run; ``reason`` is the failure, or empty on success. Return whether the status changed."""
         self.running = False
-        self.last_at = now
+        self.last_at, self._result_started_at = now, self.started_at
         self.reason = reason
         if self.evidence is None:
             self.failing_since = self.started_at

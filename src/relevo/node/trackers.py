@@ -80,6 +80,7 @@ class Trackers:
         self._instances: tuple[VrrpInstance, ...] = ()
         self._masters: set[str] = set()
         self._numbers = count(1)
+        self._requested_at = 0.0
         self._vips = VipChecks(lambda name: self.scripts[name].machine, self._masters, self._numbers)
 
     def observations(self) -> tuple[Observation, ...]:
@@ -190,6 +191,16 @@ class Trackers:
         if is_master:
             self._masters.add(instance)
         return [*self._vips.select_active(now)]
+
+    def request_results(self, now: float) -> None:
+        """Begin a period for ``has_results``. The scripts keep their schedule, and the checks at the VIPs run at once."""
+        self._requested_at = now
+        self._vips.repeat(now)
+
+    def has_results(self) -> bool:
+        """Whether each script and each check at the VIPs has run since ``request_results``, and none is about to change."""
+        are_steady = all(script.machine.is_steady_since(self._requested_at) for script in self.scripts.values())
+        return are_steady and self._vips.have_answers()
 
     # -- files, processes and services -------------------------------------------------------------------------
 

@@ -61,6 +61,10 @@ class _Progress(msgspec.Struct):
     position: int = 0
     failures: int = 0
     is_reported: bool = False
+    is_extra: bool = False
+    """Whether the current or next run was requested by ``repeat``."""
+    has_answer: bool = False
+    """Whether a run since ``repeat`` has shown that there is nothing to report."""
 
 
 class VipChecks:
@@ -82,6 +86,15 @@ class VipChecks:
         self._active = {target: previous.get(target) or _Progress(now + MIN_INTERVAL_S) for target in held}
         ended = (target for target in previous if target not in self._active)
         return [report for target in ended for report in _clear(target, previous[target])]
+
+    def repeat(self, now: float) -> None:
+        """Run each check at once. The failure of that run does not count, so a service keeps its time to bind a new VIP."""
+        for progress in self._active.values():
+            progress.due, progress.run = now, 0  # the result of a run in progress is ignored
+            progress.is_extra, progress.has_answer = True, False
+
+    def have_answers(self) -> bool:
+        return all(progress.has_answer for progress in self._active.values())
 
     def deadline(self) -> float | None:
         return earliest(progress.due for progress in self._active.values())
@@ -105,6 +118,7 @@ class VipChecks:
     def _judge(self, target: _Target, progress: _Progress, result: Result, now: float) -> list[Reportable]:
         script = self._machine_of(target.script)
         progress.due = now + max(script.script.interval_s, MIN_INTERVAL_S)
+        is_extra, progress.is_extra = progress.is_extra, False
         if not result.asked:
             return []
         if result.reason is None or script.reason or not script.up:  # a service that is down has its own problem
@@ -112,6 +126,10 @@ class VipChecks:
         if result.failure not in _NO_ANSWER:
             progress.due = now + max(script.script.interval_s, REJECTED_INTERVAL_S)
             return _clear(target, progress)
+        progress.has_answer = False
+        if is_extra:
+            progress.due = now + MIN_INTERVAL_S
+            return []
         progress.failures += 1
         progress.position = (progress.position + 1) % len(target.vips)
         if progress.is_reported:
@@ -128,7 +146,7 @@ class VipChecks:
 
 def _clear(target: _Target, progress: _Progress) -> list[Reportable]:
     was_reported = progress.is_reported
-    progress.failures, progress.is_reported = 0, False
+    progress.failures, progress.is_reported, progress.has_answer = 0, False, True
     return [ClearProblem(Kind.VIP_NOT_SERVED, target.subject)] if was_reported else []
 
 

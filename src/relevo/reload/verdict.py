@@ -7,6 +7,10 @@ caveat, with which the change stays in effect but is not called verified.
 The clients are judged by the problems and rates of the balancer's history (``node.balancer.clients``), which begins a new period
 after the reload. The health status tolerates denied and limited clients, because it cannot know whether they are wanted. Here,
 the rates before the reload show that they were served.
+
+The node is watched for a fixed time, unless the change has only local effects (``local_effects``) and all of them are known.
+Invariant: the watch of all nodes is cut short only if every node has that evidence, because a node without it stays pending for
+``ACTIVE_WATCH_S`` after the last node has begun to change.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from relevo.model.vrrp_state import VrrpState
 from relevo.reload.impact.checks import ChangedCheck, changed_checks
 from relevo.reload.impact.failures import ServersOutOfService, WorkingServices, is_working, servers_by_name
 from relevo.reload.impact.trackers import is_adverse
+from relevo.reload.local_effects import has_only_local_effects, has_same_election
 from relevo.reload.new_problems import CLIENT_PROBLEMS, NewProblems
 from relevo.reload.reload_phases import PhaseResult, Symbol
 
@@ -98,13 +103,18 @@ class ReloadWatch:
         """What the last verdict could not verify."""
         self._applied_at = self._decided_at = now
         self._active_since = now if receives_clients(before) else None
+        self._on_all_nodes_since: float | None = None
+        self._local_baseline = before if has_only_local_effects(previous, new) else None
 
     def accept_failed_trials(self) -> None:
         """The operator expects a changed check to fail. ``NewProblems`` names the effects."""
         self._changed = []
         self._working_trackers = set()
 
-    def judge(self, snapshot: Snapshot, now: float, *, is_on_all_nodes: bool = False) -> PhaseResult:
+    def judge(self, snapshot: Snapshot, now: float, *, is_on_all_nodes: bool = False, has_results: bool = False) -> PhaseResult:
+        """``has_results`` is true if every check of the node's own service had run with the change before the snapshot."""
+        if is_on_all_nodes and self._on_all_nodes_since is None:
+            self._on_all_nodes_since = now
         if missing := snapshot.missing_reason("vrrp", "balancer"):
             findings = [PhaseResult(Symbol.PENDING, missing)]
         else:
@@ -121,13 +131,24 @@ class ReloadWatch:
         self.caveat = "; ".join(self._caveats(snapshot))
         if self._active_since is None and receives_clients(snapshot):
             self._active_since = now
+        if has_results and self._is_conclusive(snapshot):
+            return PhaseResult(Symbol.PASSED)
+        return PhaseResult(Symbol.PASSED if now >= self._watch_ends(snapshot) else Symbol.PENDING)
+
+    def _is_conclusive(self, snapshot: Snapshot) -> bool:
+        """A caveat, such as a closed port, may become a problem once the peers have compared their hellos."""
+        if self._local_baseline is None or self.caveat:
+            return False
+        return has_same_election(self._local_baseline, snapshot)
+
+    def _watch_ends(self, snapshot: Snapshot) -> float:
         if self._active_since is None:
-            ends = self._applied_at + BACKUP_WATCH_S
-        elif any(_may_be_failing(before, after) for before, after in self._pairs(snapshot)):
-            ends = self._active_since + EXTENDED_WATCH_S
-        else:
-            ends = self._active_since + ACTIVE_WATCH_S
-        return PhaseResult(Symbol.PASSED if now >= ends else Symbol.PENDING)
+            if self._on_all_nodes_since is None:
+                return self._applied_at + BACKUP_WATCH_S
+            return self._on_all_nodes_since + ACTIVE_WATCH_S
+        if any(_may_be_failing(before, after) for before, after in self._pairs(snapshot)):
+            return self._active_since + EXTENDED_WATCH_S
+        return self._active_since + ACTIVE_WATCH_S
 
     def _caveats(self, snapshot: Snapshot) -> Iterator[str]:
         if self._problems.accepted:

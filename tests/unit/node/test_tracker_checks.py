@@ -250,3 +250,27 @@ def test_rejected_login_is_repeated_rarely_once_the_check_is_down():
     node.run(60, Result(Failure.LOGIN_FAILED))
     assert len(node.targets) == 12
     assert [each.value for each in of_type(Observation, node.run(5.1, PASSED))] == [1]
+
+
+def master_after_a_reload():
+    node = Node(FAST)
+    node.become_master()
+    node.run(3, PASSED, {"192.0.2.80": PASSED})
+    node.trackers.request_results(node.now)
+    assert not node.trackers.has_results()
+    return node
+
+
+@pytest.mark.parametrize(
+    ("own", "at_vip", "expected"), [(PASSED, PASSED, True), (PASSED, REFUSED, False), (REFUSED, PASSED, False)]
+)
+def test_results_after_a_reload_need_a_passed_run_of_each_check(own, at_vip, expected):
+    node = master_after_a_reload()
+    node.run(0.21, own, {"192.0.2.80": at_vip})
+    assert node.trackers.has_results() is expected
+
+
+def test_additional_run_after_a_reload_leaves_a_service_six_seconds_to_bind_the_vip():
+    node = master_after_a_reload()
+    assert not of_type(RaiseProblem, node.run(5.9, PASSED, {"192.0.2.80": REFUSED}))
+    assert of_type(RaiseProblem, node.run(0.2, PASSED, {"192.0.2.80": REFUSED}))

@@ -22,7 +22,7 @@ from relevo.cli.reload.distribution.shell import Operator
 from relevo.cli.reload.plan import PARTLY_APPLIED, plan_paragraphs
 from relevo.errors import ControlError, OutcomeUnknown
 
-POLL_S: Final = 0.2
+POLL_S: Final = 0.05
 INTERRUPTED: Final = "the command was interrupted"
 _EXIT_STATUSES: Final = {
     VerificationResult.APPLIED: 0,

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from relevo.api.schema import Awaited, ClusterRollback, SharedPeer, Verification, VerificationResult, VerifiedReload
 from relevo.daemon.component import Daemon
-from relevo.daemon.reload.participant import POLL_S, Participant, now
+from relevo.daemon.reload.participant import Participant, now, poll_delay_s
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError
 from relevo.model.cluster_commands import MAY_HAVE_ARRIVED, NodeProgress, Phase, ReloadAction, ReloadCommand
@@ -249,12 +249,12 @@ class Coordinator:
 
     async def _repeat(self, action: ReloadAction, targets: Collection[_Node], is_done: Callable[[], bool]) -> None:
         """Send an action to ``targets`` until ``is_done``. The other nodes are polled, which renews their leases."""
-        ends = now() + STEP_LIMIT_S
-        while now() < ends:
+        started = now()
+        while now() < started + STEP_LIMIT_S:
             await asyncio.gather(*(self._send(node, action if node in targets else ReloadAction.POLL) for node in self._nodes))
             if is_done():
                 return
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(poll_delay_s(started))
         raise ControlError(f"the step '{action}' did not finish within {STEP_LIMIT_S:g} s")
 
     async def _send(self, node: _Node, action: ReloadAction) -> None:

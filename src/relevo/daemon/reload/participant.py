@@ -9,6 +9,7 @@ With ``--copy``, a peer reads staged files. They replace its own only between th
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
@@ -54,12 +55,18 @@ from relevo.reload.verdict import ReloadWatch, is_settling, receives_clients
 from relevo.severity import Severity
 
 POLL_S: Final = 0.2
-"""Seconds between two snapshots, and between two commands of the coordinator."""
+"""The longest time between two snapshots, and between two commands of the coordinator."""
+MIN_POLL_S: Final = 0.02
 OTHER_RELOAD: Final = "another reload has replaced the configuration"
 
 
 def now() -> float:
     return asyncio.get_running_loop().time()
+
+
+def poll_delay_s(since: float) -> float:
+    """Poll a step often while it is young, so that a short step ends promptly and a long one causes little load."""
+    return min(MIN_POLL_S + (now() - since) / 10, POLL_S)
 
 
 class Participant:
@@ -104,6 +111,7 @@ class _Change:
         self._candidate = LoadResult()
         self._referenced: dict[str, str] = {}
         self._changes_access = self._is_node_specific = self._is_on_all_nodes = False
+        self._applied_at = -math.inf
         self._known_problems: Sequence[Problem] = ()
         self._watch: ReloadWatch | None = None
         self._has_failed_trials = False
@@ -117,8 +125,10 @@ class _Change:
 
     def execute(self, command: ReloadCommand) -> NodeProgress:
         self._is_node_specific = command.is_node_specific
-        self._is_on_all_nodes |= command.is_on_all_nodes
         machine, before = self._machine, self._machine.phase
+        if command.is_on_all_nodes and not self._is_on_all_nodes:
+            self._is_on_all_nodes = True
+            machine.receive(Symbol.PENDING)  # an earlier verdict has ignored the differences between the nodes
         machine.renew_lease(now())
         self._detect_other_reload()
         match command.action:
@@ -237,6 +247,9 @@ class _Change:
         _require_none(reloaded.problems)
         if balancer := existing_balancer(daemon):
             balancer.send(RunChangedChecks())
+        for component in daemon.components.values():
+            component.request_results()
+        self._applied_at = now()
         problems = NewProblems(self._known_problems, before, force=self._command.force, absent=self._command.absent)
         self._watch = ReloadWatch(before, previous, daemon.configuration, now(), problems, changes_access=self._changes_access)
         if self._has_failed_trials:
@@ -244,14 +257,17 @@ class _Change:
 
     async def _observe(self) -> PhaseResult:
         """Judge the next snapshot. A command that changes the phase ends the wait."""
-        has_command = await is_set_within(self._has_command, POLL_S)
+        has_command = await is_set_within(self._has_command, poll_delay_s(self._applied_at))
         self._has_command.clear()
         if self._watch is None or (has_command and self._machine.phase not in (Phase.VERIFYING, Phase.VERIFIED)):
             return PhaseResult(Symbol.PENDING)
+        has_results = all(component.has_results() for component in self._daemon.components.values())
+        if self._caveats_of_plan:  # what could not be tried needs the whole watch
+            has_results = False
         snapshot = await self._daemon.snapshot()
         if self._detect_other_reload():  # the snapshot may be of another configuration
             return PhaseResult(Symbol.PENDING)
-        result = self._watch.judge(snapshot, now(), is_on_all_nodes=self._is_on_all_nodes)
+        result = self._watch.judge(snapshot, now(), is_on_all_nodes=self._is_on_all_nodes, has_results=has_results)
         self._caveat = self._watch.caveat
         return result
 

@@ -12,7 +12,7 @@ from relevo.daemon.balancer.ipc_messages import RunChangedChecks
 from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.cluster.publish_digests import DigestPublisher, access_digest
 from relevo.daemon.config.load_protocol import LoadResult, SourceFile, SourceFiles
-from relevo.daemon.reload import coordinator, participant
+from relevo.daemon.reload import participant
 from relevo.daemon.reload.component import VerifiedReloads
 from relevo.daemon.reload.coordinator import Coordinator
 from relevo.daemon.reload.participant import Participant
@@ -40,14 +40,15 @@ OTHER_NODES = Configuration(global_defs=GlobalDefs(directors=Directors(("192.0.2
 
 @pytest.fixture(autouse=True)
 def _fewer_polls(monkeypatch):
-    for module in coordinator, participant:
-        monkeypatch.setattr(module, "POLL_S", 1.0)
+    for name in "MIN_POLL_S", "POLL_S":
+        monkeypatch.setattr(participant, name, 1.0)
 
 
 class Node:
     """Replaces a daemon, with a separate object for each component. ``on_command`` runs before each command of a peer."""
 
     starting = stopping = breaks = is_cut_off = False
+    components = MappingProxyType({})
     plain_reloads, differs_in = 0, ()
     configuration, candidate, plan, reloaded = OLD, LoadResult(NEW), schema.ReloadPlan(), schema.Reloaded()
     access_digest, keys, restored_lists = access_digest(OLD), KEYS, MappingProxyType({})

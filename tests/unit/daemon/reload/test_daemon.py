@@ -6,9 +6,8 @@ import os
 import pytest
 
 from relevo.api import schema
-from relevo.cli.reload import reload_progress
 from relevo.daemon.host_checks.check_host import HostChecks
-from relevo.daemon.reload import coordinator, participant
+from relevo.daemon.reload import participant
 from relevo.model.problem_kinds import Kind
 from relevo.reload import verdict
 from tests.unit.in_process_daemon import FIRST, RunningDaemon, servers, serves, service
@@ -22,8 +21,7 @@ def is_rejected(daemon):
 
 def test_failing_script_is_refused_or_rolled_back_and_not_loaded_by_a_restart(tmp_path, served_port, monkeypatch):
     monkeypatch.setattr(verdict, "ACTIVE_WATCH_S", 0.0)
-    for module in reload_progress, coordinator, participant:
-        monkeypatch.setattr(module, "POLL_S", 0.05)
+    monkeypatch.setattr(participant, "POLL_S", 0.05)
     monkeypatch.setattr(HostChecks, "run_in_daemon", lambda _: (tmp_path / f"host-checks-{os.getpid()}").touch())
     good = service(served_port, FIRST, check="")
     passes_once = f"/bin/mkdir {tmp_path}/tried"
