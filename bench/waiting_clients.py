@@ -1,10 +1,11 @@
 """Clients that only wait on a VIP in front of HAProxy, with the guide's file and ``reset_connections``.
 
 reconnect   the time until 1,000 clients have reconnected, half of them behind a stateful firewall; compared with keepalived
+crowd       the time from the takeover after a crash until 10,000 such clients have reconnected
 cost        the CPU time that sharing 10,000 idle connections adds to the master and to the backup
 limit       a planned failover with 100,000 connections: the longest pause of the old master's heartbeats, and the ended ones
 
-    python -m bench.waiting_clients [--rounds N] [reconnect|cost|limit ...]
+    python -m bench.waiting_clients [--rounds N] [reconnect|crowd|cost|limit ...]
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ from bench.measure import print_table
 from relevo.wire.heartbeat import PORT as HEARTBEAT_PORT
 
 CLIENTS = 1000
+CROWD = 10_000
 AGE_S = 2.0
+SHARED_PER_S = 4000
+"""The documented rate at which a backup learns a burst of new connections."""
 OBSERVED_S = 20.0
 COST_S = 60.0
 PER_PROCESS = 10_000
@@ -53,8 +57,8 @@ signal.pause()
 """
 
 
-def reconnection(name: str, event: str) -> tuple[int, float]:
-    """Return how many clients have reconnected, and when the last one did."""
+def reconnection(name: str, event: str, count: int = CLIENTS, *, from_takeover: bool = False) -> tuple[int, float]:
+    """Return how many clients have reconnected, and the seconds from the event or the takeover until the last one did."""
     with running(name, "keepalived") as site:
         protected = site.add_host("protected")
         site.connect(protected, "lan", "192.0.2.51/24")
@@ -62,8 +66,9 @@ def reconnection(name: str, event: str) -> tuple[int, float]:
         time.sleep(SETTLE_S)
         master = site.wait_for_holder()
         (backup,) = (node for node in site.nodes if node is not master)
-        groups = [WaitingClients(host, site.directory, CLIENTS // 2) for host in (site.client, protected)]
-        time.sleep(max(clients.await_node(master) for clients in groups) + AGE_S - time.monotonic())
+        groups = [WaitingClients(host, site.directory, count // 2) for host in (site.client, protected)]
+        age_s = AGE_S + (count - CLIENTS) / SHARED_PER_S
+        time.sleep(max(clients.await_node(master) for clients in groups) + age_s - time.monotonic())
         started_at = time.monotonic()
         if event == "crash":
             site.crash(master)
@@ -72,11 +77,15 @@ def reconnection(name: str, event: str) -> tuple[int, float]:
         else:
             master.stop()
         times: list[float] = []
-        while len(times) < CLIENTS and time.monotonic() < started_at + OBSERVED_S:
-            time.sleep(0.2)
+        while len(times) < count and time.monotonic() < started_at + OBSERVED_S:
+            time.sleep(1.0)  # reading the responses takes CPU time from the node
             times = [at - started_at for clients in groups for at in clients.served_by(backup)]
         assert site.request() == backup.name
-        return len(times), max(times, default=OBSERVED_S)
+        seconds = max(times, default=OBSERVED_S)
+        if from_takeover:
+            (instance,) = backup.snapshot().vrrp.instances
+            seconds -= instance.since_at - (time.time() - time.monotonic()) - started_at
+        return len(times), seconds
 
 
 def reconnect(rounds: int) -> None:
@@ -87,6 +96,13 @@ def reconnect(rounds: int) -> None:
             rows.append([event, name, str(min(clients)), f"{statistics.median(seconds):.2f}", f"{max(seconds):.2f}"])
     title = f"Seconds until the last of {CLIENTS} clients has reconnected, observed for {OBSERVED_S:g} s"
     print_table(title, rows, ["event", "program", "fewest clients", "median", "max"])
+
+
+def crowd(rounds: int) -> None:
+    clients, seconds = zip(*(reconnection("Relevo", "crash", CROWD, from_takeover=True) for _ in range(rounds)), strict=True)
+    row = [str(min(clients)), f"{statistics.median(seconds):.2f}", f"{max(seconds):.2f}"]
+    title = f"Seconds from the takeover until the last of {CROWD} clients has reconnected"
+    print_table(title, [row], ["fewest clients", "median", "max"])
 
 
 def open_idle_connections(site: LocalServiceSite, master: Node, count: int) -> None:
@@ -156,6 +172,8 @@ def limit() -> None:
 def main(parts: tuple[str, ...] = (), rounds: int = 5) -> None:
     if "reconnect" in parts or not parts:
         reconnect(rounds)
+    if "crowd" in parts or not parts:
+        crowd(rounds)
     if "cost" in parts or not parts:
         cost()
     if "limit" in parts or not parts:

@@ -23,7 +23,8 @@ from tests.unit.docs.code_blocks import ROOT, blocks
 
 HAPROXY: Final = """
 global
-  maxconn 4500
+  maxconn 10100
+  no strict-limits
   nbthread 1
   stats socket {directory}/haproxy.sock level admin expose-fd listeners
 defaults

@@ -29,7 +29,7 @@ from relevo.model.service_table import Connection, ConnectionFilter
 from relevo.node.reset_packets import BURST_S, ConnectionPatterns, ConnectionResets, Direction, Send
 from relevo.wire.tcp import RST, Segment
 
-READ_S: Final = 2 * BURST_S
+READ_S: Final = 0.02
 """The longest time for which the thread reads segments before it looks for new connections."""
 
 ListConnections = Callable[[ConnectionFilter], Awaitable[Iterable[Connection]]]

@@ -43,8 +43,8 @@ ATTEMPTS: Final = 10
 """They last longer than the few seconds for which a new master suppresses the resets of its host."""
 ATTEMPT_S: Final = 0.6
 """Seconds between two probes. A Linux socket responds to one in 0.5 s (``tcp_invalid_ratelimit``)."""
-BURST: Final = 25
-BURST_S: Final = 0.01
+BURST: Final = 40
+BURST_S: Final = 0.004
 """At most ``BURST`` connections are probed in this time."""
 
 Direction = tuple[Endpoint, Endpoint]

@@ -15,7 +15,7 @@ from relevo.wire.netlink.sock_diag import SocketId, connection_of
 from relevo.wire.sync import shared_connections
 
 MAX_CONNECTIONS: Final = 20_000
-"""Limits the CPU time of a listing, and the memory of every node. A new master needs 8 s to reset so many."""
+"""Limits the CPU time of a listing, and the memory of every node. A new master needs about 6 s to reset so many."""
 MAX_MEASUREMENTS: Final = 1000
 """Limits the CPU time that the measurements take after one listing."""
 MAX_DRIFT_BYTES: Final = 32_768
