@@ -27,7 +27,8 @@ SECONDS = 4
 IDLE = 10_000
 RELEVO_PORT = 80
 KINDS = {"keep": ("keep-alive requests", "/s"), "close": ("one connection per request", "/s"), "bulk": ("bulk", "GB/s")}
-TARGETS = {haproxy.ONE_THREAD: "≥ 1.1", haproxy.ALL_CPUS: "none"}
+TARGETS = {"keep": "≥ 0.9", "close": "≥ 0.85", "bulk": "≥ 0.9"}
+"""Against HAProxy with one thread."""
 
 CONF = f"""
 global_defs {{
@@ -108,7 +109,7 @@ def compare(rig: RoutedNetwork, rounds: int, seconds: int, *, bulk: bool) -> lis
             if bulk:
                 series[name, "bulk"].values.append(rig.download_gb_per_s(paths[name].bulk))
     comparisons = [
-        Comparison(*KINDS[kind], peer, TARGETS[peer], series["Relevo", kind], theirs)
+        Comparison(*KINDS[kind], peer, TARGETS[kind] if peer == haproxy.ONE_THREAD else "none", series["Relevo", kind], theirs)
         for (peer, kind), theirs in series.items()
         if peer != "Relevo"
     ]

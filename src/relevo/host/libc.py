@@ -116,6 +116,11 @@ def splice(source: int, sink: int, count: int, *, flags: int) -> int:
     return _check(_libc.splice(source, None, sink, None, ctypes.c_size_t(count), flags), "splice")
 
 
+def accept4(listener: int, address: object, length: object, flags: int) -> int:
+    """Return the descriptor of a new connection. ``address`` and ``length`` are pointers (accept4(2))."""
+    return _check(_libc.accept4(listener, address, length, flags), "accept4")
+
+
 def pidfd_open(pid: int) -> int:
     """Return a descriptor that is readable when a process has exited (pidfd_open(2), from Linux 5.3)."""
     return syscall("pidfd_open", _SYS_PIDFD_OPEN, ctypes.c_long(pid), ctypes.c_long(0))

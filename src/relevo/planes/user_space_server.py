@@ -27,6 +27,7 @@ class Server:
         "failed",
         "half_open",
         "inactive",
+        "needs_ack",
         "overloaded",
         "refused",
         "templates",
@@ -50,6 +51,7 @@ class Server:
         self.ended_without_data = 0
         self.bytes_in = 0
         self.bytes_out = 0
+        self.needs_ack = False  # it has sent data before its client, or otherwise waits for the last ACK of a handshake
         self.ended_at = -math.inf  # when its most recent connection ended
         self.connections: set[object] = set()  # the data plane's connections, reset when the server is removed
 

@@ -62,7 +62,7 @@ class Keepalives:
             self._idle[relay] = idle
 
 
-def enable(sock: socket.socket) -> None:
+def enable(sock: socket.SocketType) -> None:
     """Enable TCP keepalive on a socket. Sockets accepted from a listener inherit the setting."""
     for option, value in KEEPALIVE_OPTIONS:
         sock.setsockopt(socket.IPPROTO_TCP, option, value)

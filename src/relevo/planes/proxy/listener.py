@@ -12,10 +12,10 @@ from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
 from relevo.planes.interface import RejectReason
 from relevo.planes.proxy import detect_keepalive_probes
+from relevo.planes.proxy.accept_clients import ClientQueue
 from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.relay import Owner, Relay
 from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
-from relevo.planes.user_space_server import address_number
 from relevo.planes.user_space_table import Service
 
 MAX_ACCEPTS: Final = 64
@@ -63,12 +63,14 @@ class TcpListener:
         self.acceptor = acceptor
         self.service = service
         self.socket: socket.socket | None = None
+        self._queue: ClientQueue  # valid while ``socket`` is open
         self._full_since: float | None = None
 
     def open(self) -> None:
         """Listen; ``OSError`` when the address cannot be bound."""
         self.socket = bound_socket(self.service.entry.key)
         self.socket.listen(BACKLOG)
+        self._queue = ClientQueue(self.socket, self.acceptor)
         # Level-triggered, unlike relays: clients that are left in the queue raise the event again.
         self.loop.watch(self.socket.fileno(), select.EPOLLIN, self.on_event)
 
@@ -94,7 +96,7 @@ class TcpListener:
                 self._pause(RejectReason.TOO_MANY_CONNECTIONS, FULL_PAUSE_S)
                 return
         try:
-            relays = self._accept_clients(self.socket, capacity if 0 < capacity < MAX_ACCEPTS else MAX_ACCEPTS)
+            relays = self._queue.accept(capacity if 0 < capacity < MAX_ACCEPTS else MAX_ACCEPTS)
         except OSError as error:
             if error.errno not in _TRANSIENT:
                 self.service.refused[reason_for_errno(error.errno)] += 1
@@ -106,20 +108,6 @@ class TcpListener:
         for relay in relays:
             self.acceptor.reject(self.service, RejectReason.TOO_MANY_CONNECTIONS, self.service.entry.key.endpoint)
             self.acceptor.refuse(relay, self.service)
-
-    def _accept_clients(self, listener: socket.socket, limit: int) -> list[Relay]:
-        """Accept up to ``limit`` clients. Raise ``OSError`` if there is none, or the first cannot be accepted."""
-        accepted: list[Relay] = []
-        while len(accepted) < limit:
-            try:
-                client, address = listener.accept()
-            except OSError:
-                if accepted:
-                    break
-                raise
-            client.setblocking(False)
-            accepted.append(Relay(self.acceptor, client, address_number(address[0]), address[1]))
-        return accepted
 
     def _pause(self, reason: RejectReason, pause_s: float) -> None:
         """Record the resource exhaustion, and leave the clients in the accept queue for a while."""

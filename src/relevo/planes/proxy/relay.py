@@ -9,11 +9,14 @@ side receives the remaining data and then a reset.
 
 Sockets are watched edge-triggered and registered once: a flow records the events of its source, and keeps them until it has read
 the data.
+
+This is the hot path of the proxy. It uses ``socket.SocketType`` and plain integers, because the Python wrappers of sockets and
+flags cost as much as a system call.
 """
 
 from __future__ import annotations
 
-import contextlib
+import errno
 import fcntl
 import os
 import socket
@@ -24,6 +27,7 @@ from typing import Final, Protocol
 
 from relevo.host import libc
 from relevo.model.connection_log import EndReason
+from relevo.planes.proxy import deferred_ack
 from relevo.planes.proxy.connection_log import LogBuffer, Outcome
 from relevo.planes.proxy.event_loop import RELAY_EVENTS
 from relevo.planes.user_space_server import Server
@@ -87,6 +91,9 @@ SPLICE_SIZE: Final = 1 << 20
 ROUNDS: Final = 16
 """Chunks that one flow copies before other connections are served."""
 SOURCE_EVENTS: Final = EPOLLIN | EPOLLPRI | EPOLLRDHUP
+_NEW_DATA: Final = EPOLLIN | EPOLLOUT
+"""The event of a socket that has received data, and is otherwise idle."""
+_NONBLOCKING_STREAM: Final = int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 _TCP_INQ: Final = 36
 _INT: Final = struct.Struct("i")
 _SPLICE_FLAGS: Final = libc.SPLICE_F_MOVE | libc.SPLICE_F_NONBLOCK
@@ -152,7 +159,7 @@ class Flow:
         "writes",
     )
 
-    def __init__(self, source: socket.socket, sink: socket.socket) -> None:
+    def __init__(self, source: socket.SocketType, sink: socket.SocketType) -> None:
         self.source = source
         self.sink = sink
         self.events = 0  # the SOURCE_EVENTS that still apply; EPOLLRDHUP means that nothing more will arrive
@@ -197,7 +204,7 @@ class Flow:
         """Write pending data to the sink; True when nothing is left."""
         try:
             if self.pending:
-                self.pending = self.pending[self.sink.send(self.pending, socket.MSG_OOB if self.urgent else 0) :]
+                self.pending = self.pending[self.sink.send(self.pending, self._send_flags()) :]
                 self.urgent = False
             while self.piped:
                 assert self.pipe is not None
@@ -206,14 +213,28 @@ class Flow:
             return False
         return not self.pending
 
+    def _send_flags(self) -> int:
+        if self.urgent:
+            return socket.MSG_OOB
+        if self.eof and not self.failed:  # the FIN follows at once, and shares a packet with the last data
+            return socket.MSG_MORE
+        return 0
+
+    def is_between_messages(self) -> bool:
+        """Whether the flow has only copied small messages, and has nothing to do until the next one."""
+        return self.writes >= 2 and not (self.events or self.pending or self.pipe or self.eof or self.failed)
+
     def _copy(self, owner: Owner) -> None:
         """Read one chunk into ``pending``.
 
         A read stops before an urgent byte, but a read that starts at one loses its mark. Each read therefore needs a new event,
         which shows whether such a byte has arrived.
         """
-        if not self._receive(CHUNK):
-            return
+        if self._receive(CHUNK):
+            self.plan_next_read(owner)
+
+    def plan_next_read(self, owner: Owner) -> None:
+        """Decide from the size of ``pending``, which has just been read, whether the source has more data."""
         full = len(self.pending) == CHUNK
         if full:
             self.pipe = owner.pipes.take()  # splice never reads an urgent byte
@@ -287,7 +308,7 @@ class Flow:
             self.failed = True
 
 
-def _ioctl(sock: socket.socket, request: int) -> int:
+def _ioctl(sock: socket.SocketType, request: int) -> int:
     return int(_INT.unpack(fcntl.ioctl(sock, request, bytes(_INT.size)))[0])
 
 
@@ -302,8 +323,10 @@ class Relay:
         "closed",
         "connect_by",
         "connected",
+        "defers_ack",
         "down",
         "failure",
+        "is_between_messages",
         "outcome",
         "owner",
         "port",
@@ -320,13 +343,15 @@ class Relay:
     outcome: Outcome
     """Set at the end if the log is enabled. Its reason names the side that failed first, or else is ``CLOSED``."""
 
-    def __init__(self, owner: Owner, client: socket.socket, address: int, port: int) -> None:
+    def __init__(self, owner: Owner, client: socket.SocketType, address: int, port: int) -> None:
         self.owner = owner
         self.client = client
         self.address = address  # an integer, because few connections ever need it as text
         self.port = port
         self.tried: tuple[Server, ...] = ()
         self.connected = False
+        self.defers_ack = False
+        self.is_between_messages = False  # both flows are, so ``_pass_message`` can handle the next one
         self.connect_by = 0.0
         self.closed = False
         self.client_has_ended = False
@@ -334,11 +359,11 @@ class Relay:
         self.watched = False
         self.seen = self.started = owner.now
         self.failure: EndReason | None = None
-        self.server: socket.socket
+        self.server: socket.SocketType
         self.up: Flow
         self.down: Flow
 
-    def attach(self, server: socket.socket, preface: bytes) -> None:
+    def attach(self, server: socket.SocketType, preface: bytes) -> None:
         """Set the socket to the server; ``preface`` is sent before the client's first byte."""
         self.server = server
         if self.watched:  # this is a retry, and the client's events still apply
@@ -353,16 +378,20 @@ class Relay:
         endpoint = server.entry.endpoint
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         try:
-            sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            sock = socket.SocketType(family, _NONBLOCKING_STREAM)
         except OSError as error:
             self.owner.connect_failed(self, error.errno or 0)
             return
         self.attach(sock, preface)
-        with contextlib.suppress(OSError):  # before Linux 6.3
-            sock.setsockopt(socket.IPPROTO_IP, _IP_LOCAL_PORT_RANGE, _ALL_PORTS)
         try:
-            with contextlib.suppress(BlockingIOError):
-                sock.connect((endpoint.address, endpoint.port))
+            sock.setsockopt(socket.IPPROTO_IP, _IP_LOCAL_PORT_RANGE, _ALL_PORTS)
+        except OSError:
+            pass  # before Linux 6.3
+        try:
+            self.defers_ack = deferred_ack.defer_if_possible(sock, server)
+            number = sock.connect_ex((endpoint.address, endpoint.port))
+            if number not in (0, errno.EINPROGRESS):
+                raise OSError(number, os.strerror(number))
             self.owner.watch(sock.fileno(), RELAY_EVENTS, self.on_server)
             if not self.watched:  # otherwise this is a retry with another server
                 self.owner.watch(self.client.fileno(), RELAY_EVENTS, self.on_client)
@@ -391,6 +420,10 @@ class Relay:
 
     def on_client(self, mask: int) -> None:
         self.seen = self.owner.now
+        if mask == _NEW_DATA and self.is_between_messages:
+            self._pass_message(self.up, self.down)
+            return
+        self.is_between_messages = False
         self.up.record(mask)
         if mask & EPOLLRDHUP:
             self.client_has_ended = True
@@ -399,6 +432,10 @@ class Relay:
 
     def on_server(self, mask: int) -> None:
         self.seen = self.owner.now
+        if mask == _NEW_DATA and self.is_between_messages:
+            self._pass_message(self.down, self.up)
+            return
+        self.is_between_messages = False
         self.down.record(mask)
         if not self.connected:
             if mask & (EPOLLERR | EPOLLHUP):
@@ -414,7 +451,44 @@ class Relay:
             self._resume(self.up, self.down)  # the preface, and what the client sent in the meantime
         if mask & EPOLLRDHUP and not self.client_has_ended:
             self.server_ended_first = True
+        if mask & EPOLLIN and not self.down.writes:
+            self._on_first_response(mask)
         self._on_event(mask, self.down, self.up)
+
+    def _on_first_response(self, mask: int) -> None:
+        server = self.assignment.server
+        if not self.up.writes and not self.client_has_ended:  # a greeting, as in SMTP
+            server.needs_ack = True
+        if self.defers_ack:
+            self.defers_ack = False
+            deferred_ack.end(self.server, server, self.seen - self.started, has_ended=bool(mask & EPOLLRDHUP))
+
+    def _pass_message(self, flow: Flow, reverse: Flow) -> None:
+        """Forward a small message with one read and one write. Leave anything else to ``_forward``."""
+        try:
+            message = flow.source.recv(CHUNK)
+        except BlockingIOError:
+            return
+        except OSError:
+            message = b""
+            flow.failed = True
+        size = len(message)
+        flow.transferred += size
+        if size == CHUNK:
+            flow.events = EPOLLIN
+            flow.pending = message
+            flow.plan_next_read(self.owner)
+        elif size:
+            try:
+                sent = flow.sink.send(message)
+                if sent == size:
+                    return
+                flow.pending = message[sent:]
+            except BlockingIOError:
+                flow.pending = message
+            except OSError:
+                reverse.failed = True
+        self._forward(flow, reverse)
 
     def _on_event(self, mask: int, incoming: Flow, outgoing: Flow) -> None:
         if mask & EPOLLOUT and (outgoing.pending or outgoing.piped):
@@ -440,6 +514,7 @@ class Relay:
                 flow.sink.shutdown(socket.SHUT_WR)
         except OSError:
             reverse.failed = True
+        self.is_between_messages = flow.is_between_messages() and reverse.is_between_messages()
         if flow.failed != reverse.failed:
             (reverse if flow.failed else flow).discard(self.owner)
         if flow.failed or reverse.failed:
