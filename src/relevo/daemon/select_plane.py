@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
@@ -15,17 +13,12 @@ from relevo.daemon.balancer import ROLES
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
-from relevo.host.processes.fork import fork_connected, kill_and_reap
+from relevo.host.processes.child_result import result_of_child
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.planes import registry
 from relevo.planes.interface import Plane
 from relevo.severity import Severity
-
-LOAD_TIMEOUT_S: Final = 30.0
-"""Timeout for loading the programs, which usually takes a second."""
-_DONE: Final = "\0"
-"""Terminates the test process's reply. If it is missing, the process has died."""
 
 
 class _Selection(msgspec.Struct):
@@ -129,20 +122,4 @@ def _error_of(work: Callable[[], None]) -> str:
 
 
 async def _reply_of_child(work: Callable[[], str], activity: str) -> str:
-    """Return the result of ``work`` in a child process. Raise ``PlaneError`` if that process fails."""
-    with PlaneError.wrapping(f"cannot start the process for {activity} it"):
-        pid, sock = fork_connected(lambda parent: parent.sendall((work() + _DONE).encode()), "relevo-trial")
-    sock.setblocking(False)
-    reply = bytearray()
-    try:
-        async with asyncio.timeout(LOAD_TIMEOUT_S):
-            while chunk := await asyncio.get_running_loop().sock_recv(sock, 1 << 16):
-                reply += chunk
-    except TimeoutError:
-        raise PlaneError(f"{activity} it timed out after {LOAD_TIMEOUT_S:g} s") from None
-    finally:
-        kill_and_reap(pid, sock)
-    text = reply.decode(errors="replace")
-    if not text.endswith(_DONE):
-        raise PlaneError(f"the process that was {activity} it died")
-    return text.removesuffix(_DONE)
+    return await result_of_child(work, "relevo-trial", f"{activity} it", PlaneError)

@@ -40,6 +40,10 @@ _SYS_PIDFD_OPEN: Final = 434
 """The system call has this number on x86, Arm, RISC-V, POWER and s390. glibc has a wrapper only from version 2.36."""
 _M_ARENA_MAX: Final = -8
 """Maximum number of malloc arenas (mallopt(3))."""
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+_LARGE_BLOCK: Final = 1 << 19
+"""A block of this size is returned to the system when it is freed. asyncio allocates half as much for each read."""
 _GAP_FILLERS: Final = 4096
 """Chunks of 32 bytes: more than the 80 kB of gaps that the imports leave, and at most 128 kB if there are none."""
 
@@ -226,7 +230,7 @@ def freeze_and_trim_memory() -> None:
     """Freeze existing objects for the garbage collector, enable it, and return free memory to the system.
 
     Call this at the end of startup. Later collections then skip these objects, which would otherwise copy the pages that the
-    processes share. Memory used temporarily for loading is released (by itself, glibc only trims the end of its heap).
+    processes share.
     """
     if gc.isenabled():  # otherwise the process has only imported modules, which leaves little garbage
         gc.collect()
@@ -235,6 +239,15 @@ def freeze_and_trim_memory() -> None:
     with contextlib.suppress(AttributeError):  # only glibc has them
         # Otherwise each thread gets its own arena, which is never fully released. Our threads only wait for the kernel.
         _libc.mallopt(_M_ARENA_MAX, 1)
+        # Otherwise glibc raises these thresholds to the size of the largest message so far, and keeps that much unused.
+        _libc.mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK)
+        _libc.mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BLOCK)
+    trim_memory()
+
+
+def trim_memory() -> None:
+    """Return the free pages of the heap to the system."""
+    with contextlib.suppress(AttributeError):  # only glibc has it
         _libc.malloc_trim(0)
 
 

@@ -3,7 +3,7 @@
 import enum
 from collections.abc import Iterator, Mapping
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import Final, Self
 
 import msgspec
 
@@ -235,6 +235,15 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         if self.bgp is not None and self.bgp.directors:
             return msgspec.structs.replace(self.global_defs.directors, addresses=self.bgp.directors, key_file=self.bgp.key_file)
         return self.global_defs.directors
+
+    def sharing_objects_with(self, previous: Self) -> Self:
+        """Return an equal configuration whose unchanged virtual servers are the objects of ``previous``.
+
+        A process then holds each of them once, however many reloads have passed, and compares them by their identity.
+        """
+        known = {service: service for service in previous.virtual_servers}
+        services = tuple(known.get(service, service) for service in self.virtual_servers)
+        return msgspec.structs.replace(self, virtual_servers=services)
 
     def no_accept_addresses(self) -> frozenset[str]:
         """Return the VIPs whose packets a master drops."""

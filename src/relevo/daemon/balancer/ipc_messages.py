@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
@@ -42,6 +43,9 @@ from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
 from relevo.node.cluster.config_consistency import ServiceStatus
 from relevo.node.vrrp.effects import InstanceHandover, LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
+
+DRY_RUN_TIMEOUT_S: Final = 6.0
+"""Timeout for all checks together. It exceeds the default ``connect_timeout``, so that an unresponsive server gets a result."""
 
 
 class Start(msgspec.Struct, frozen=True):

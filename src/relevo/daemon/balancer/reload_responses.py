@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from relevo.daemon.balancer.ipc_messages import DRY_RUN_TIMEOUT_S
 from relevo.daemon.ipc_messages import ReloadSteps
 from relevo.fsm.check import Result
 from relevo.host.files.health_check_files import CheckFiles
@@ -19,8 +20,6 @@ from relevo.probes.tls import TlsContexts
 
 MAX_REJECTIONS: Final = 10
 """Maximum lines about rejected services in a response. Each line has one cause, and there may be one for each service."""
-DRY_RUN_TIMEOUT_S: Final = 6.0
-"""Timeout for all checks together. It exceeds the default ``connect_timeout``, so that an unresponsive server gets a result."""
 
 
 class Rejections(NamedTuple):

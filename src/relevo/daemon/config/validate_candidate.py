@@ -60,7 +60,7 @@ async def read_candidate(
         return loaded
     if loaded.blocking:
         return _faulty(loaded, loaded.blocking)
-    configuration = apply_options(loaded.configuration, options)
+    configuration = apply_options(loaded.configuration, options).sharing_objects_with(current)
     candidate = msgspec.structs.replace(loaded, configuration=configuration, error=_restart_required(current, configuration))
     try:
         if configuration.virtual_servers:

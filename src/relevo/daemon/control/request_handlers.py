@@ -32,6 +32,7 @@ from relevo.daemon.trackers import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, NoResponse, RelevoError
 from relevo.host.network.local_addresses import local_addresses_if_known
+from relevo.host.processes.child_result import result_of_child
 from relevo.model import PlaneTimeouts, ServerMode, service_table
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.cluster_commands import (
@@ -138,12 +139,16 @@ async def _events(request: schema.Events, daemon: Daemon) -> schema.EventList:
 
 @dispatch.register
 async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
-    from relevo.node.recorder.recording_file import encode_recording  # imported lazily: most daemons never need it
+    recordings = {"vrrp": daemon.find(VrrpComponent).recording}
+    if balancer := existing_balancer(daemon):
+        recordings["balancer"] = balancer.recording
 
-    recordings = {"vrrp": daemon.find(VrrpComponent).recording, "balancer": balancer_of(daemon).recording}
-    # This takes about a second, so it runs in a thread to avoid delaying other requests.
-    content = await asyncio.to_thread(encode_recording, recordings, __version__, _node_name(daemon), time.time())
-    return schema.Recording(content.decode())
+    def encode() -> str:
+        from relevo.node.recorder.recording_file import encode_recording  # it imports the state machines of all workers
+
+        return encode_recording(recordings, __version__, _node_name(daemon), time.time()).decode()
+
+    return schema.Recording(await result_of_child(encode, "relevo-record", "encoding the recording", ControlError))
 
 
 @dispatch.register

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from relevo.daemon.balancer.find_component import balancer_of
 from relevo.daemon.component import Daemon
 from relevo.daemon.config.file_changes import ChangedFile
-from relevo.daemon.reload.run_trials import Results, try_new_vips, try_scripts, try_server_checks, try_tracker_checks
+from relevo.fsm.check import Result
 from relevo.host.network.local_addresses import local_addresses, local_networks
-from relevo.model import Configuration
+from relevo.model import Check, Configuration
 from relevo.model.path_check import PathResult
 from relevo.model.reload import Consequence, Impact, Step
 from relevo.model.snapshot import Snapshot
@@ -61,16 +61,18 @@ async def predict_impact(
     changed = changed_checks(previous, new, other_tls_files=other_tls, changed_files=changed_files)
     trials: list[TrackerTrial] = []
     new_paths: list[ChangedPath] = []
-    results: Results = {}
+    results: dict[Check, Result | None] = {}
     paths: Mapping[ChangedPath, PathResult] = {}
     if run_checks:
+        from relevo.daemon.reload import run_trials  # it imports parts of the balancer, which a plain reload does not need
+
         trials += tracker_trials(previous, new, snapshot, partial(uses_changed_file, other_tls=other_tls, paths=changed_files))
         new_paths += islice(changed_paths(previous, new), MAX_TRIALS + 1)  # the last shows that some are not checked
         server_checks, tracker_checks = [each.check for each in changed], [each.check for each in trials]
         of_servers, of_trackers, of_scripts, paths = await asyncio.gather(
-            try_server_checks(daemon, select_trials(server_checks), new),
-            try_tracker_checks(select_trials(tracker_checks), new),
-            try_scripts(select_scripts(tracker_checks + server_checks) if run_scripts else (), new),
+            run_trials.try_server_checks(daemon, select_trials(server_checks), new),
+            run_trials.try_tracker_checks(select_trials(tracker_checks), new),
+            run_trials.try_scripts(select_scripts(tracker_checks + server_checks) if run_scripts else (), new),
             _path_results(daemon, new_paths[:MAX_TRIALS], previous, new),
         )
         results = of_servers | of_trackers | of_scripts
@@ -93,7 +95,7 @@ async def predict_impact(
     consequences = impact.merge_consequences(predicted, steps)
     untried = untried_changes(consequences, {path: paths.get(path) for path in new_paths})
     if run_checks:
-        failures.failed_trials += await try_new_vips(snapshot, previous, new)
+        failures.failed_trials += await run_trials.try_new_vips(snapshot, previous, new)
         untried += dict.fromkeys(untried_addresses(previous, new, local_addresses(), local_networks()))
     return Prediction(consequences, list(failures.outages(previous, new)), failures.failed_trials, untried)
 

@@ -15,9 +15,8 @@ from msgspec.structs import replace
 
 from relevo.daemon import sandbox
 from relevo.daemon.balancer.find_component import balancer_of
-from relevo.daemon.balancer.ipc_messages import DryRunChecks
+from relevo.daemon.balancer.ipc_messages import DRY_RUN_TIMEOUT_S, DryRunChecks
 from relevo.daemon.balancer.misc_checks import STARTS_AT_ONCE, result_of_command
-from relevo.daemon.balancer.reload_responses import DRY_RUN_TIMEOUT_S
 from relevo.daemon.checker import ROLE, worker
 from relevo.daemon.checker.ipc_messages import CheckEnded, FromWorker
 from relevo.daemon.child_process import Process, wait_for_exit

@@ -170,7 +170,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             self._outdated_primaries = self.daemon.state.load(StateName.OUTDATED_ROLES, decode) or frozenset()
         self.update_standby(configuration)  # first, so that a new instance starts with it
         keys = self._keys(configuration)
-        reloaded = self.request(lambda number: Reload(number, configuration, keys))
+        reloaded = self.request(lambda number: Reload(number, _for_worker(configuration), keys))
         self._renew_results()  # after the reload, which ends the previous renewal
         if reloaded is None:
             self._link_ipv6.enable(postponed_links)
@@ -193,7 +193,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     def dry_run(self, configuration: Configuration) -> StepsFuture:
         keys = read_keys(configuration.advert_key_files())
-        return self.request(lambda number: DryRun(number, configuration, keys))
+        return self.request(lambda number: DryRun(number, _for_worker(configuration), keys))
 
     def current_events(self) -> Iterable[object]:
         return (self._standby,) if self._local is None else (self._standby, self._local)
@@ -417,6 +417,15 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         """Allow an instance to take over by its priority again. ``FailoverRequested`` describes the options."""
         self.handed_over.difference_update(self.daemon.configuration.members_with(instance))
         self.send(FailoverRequested(instance, back=True, takes_back=takes_back, accepts_outdated=accepts_outdated))
+
+
+def _for_worker(configuration: Configuration) -> Configuration:
+    """Keep one real server for each forwarding method of a service. The worker needs no more, and must not stall on thousands."""
+    services = []
+    for service in configuration.virtual_servers:
+        by_method = {server.forwarding: server for server in service.real_servers}
+        services.append(replace(service, real_servers=tuple(by_method.values())))
+    return replace(configuration, virtual_servers=tuple(services))
 
 
 def _checking_instances(configuration: Configuration) -> frozenset[str]:
