@@ -42,6 +42,7 @@ from bench import (
     xdp_packet_cost,
 )
 from bench import compile as compile_bench
+from bench.waits import __main__ as waits
 
 BENCHMARKS = {
     "compile": lambda quick: compile_bench.main(3 if quick else 7),
@@ -77,6 +78,7 @@ BENCHMARKS = {
     "discovery": lambda quick: discovery.main(),
     "directors": lambda quick: ecmp.main(1_000_000 if quick else ecmp.FLOWS),
     "web": lambda quick: web.main(3 if quick else 7),
+    "waits": lambda quick: waits.main(["--size", "pair", "--rounds", "3", "--reloads", "10"] if quick else []),
     "footprint": lambda quick: footprint.main(5 if quick else 11),
 }
 

@@ -73,13 +73,14 @@ class Run:
         self._measure_memory("idle memory (PSS), MB", self._subjects)
 
     def _measure_growth(self) -> None:
-        pairs = [subject for subject in self._subjects if isinstance(subject, RelevoPair)]
-        for pair in pairs:
-            for _ in range(self._options.reloads):
-                pair.reload_and_query()
-            pair.query_everything()
+        """Only the first build is measured, because this takes minutes."""
+        pair = self._subjects[0]
+        assert isinstance(pair, RelevoPair)
+        for _ in range(self._options.reloads):
+            pair.reload_and_query()
+        pair.query_everything()
         time.sleep(RETURN_S)
-        self._measure_memory(f"memory after {self._options.reloads} reloads and commands, MB", pairs)
+        self._measure_memory(f"memory after {self._options.reloads} reloads and commands, MB", [pair])
 
     def _measure_memory(self, row: str, subjects: Sequence[Subject]) -> None:
         for subject in subjects:
