@@ -3,6 +3,9 @@
 from msgspec.structs import replace
 
 from relevo.config import compile_text
+from relevo.observe.health import health_of
+from relevo.reload.new_problems import NewProblems
+from relevo.reload.verdict import ReloadWatch
 from tests.unit.observe.snapshots import AWAITED, node, server, service
 
 TEXT = """
@@ -34,3 +37,8 @@ def with_script(command, line="weight -60", settings=""):
     """Return the configuration in which the instance tracks the script S."""
     text = TEXT.replace("virtual_router_id 51", f"virtual_router_id 51\ntrack_script {{\nS {line}\n}}")
     return compile_text(f'vrrp_script S {{\nscript "{command}"\n{settings}\n}}\n{text}', "file").configuration
+
+
+def watch_of(before, previous, new, now, *, changes_access=False, force=False):
+    problems = NewProblems(health_of(before, every_subject=True).problems, before, force=force)
+    return ReloadWatch(before, previous, new, now, problems, changes_access=changes_access)

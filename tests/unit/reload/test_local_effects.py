@@ -7,7 +7,7 @@ from relevo.config import compile_text
 from relevo.model.readiness import CheckedPort
 from relevo.reload.reload_phases import Symbol
 from tests.unit.observe.snapshots import node, router
-from tests.unit.reload.test_verdict import watch_of
+from tests.unit.reload.reloads import watch_of
 
 TEXT = """
 global_defs { router_id a }

@@ -8,12 +8,10 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import HostReadiness
 from relevo.model.reason import SENTENCES
 from relevo.model.snapshot import SourceSnapshot, TrackerSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
-from relevo.observe.health import health_of
-from relevo.reload.new_problems import NewProblems
 from relevo.reload.reload_phases import PhaseResult, Symbol
-from relevo.reload.verdict import ReloadWatch, is_settling
+from relevo.reload.verdict import is_settling
 from tests.unit.observe.snapshots import AWAITED, DOWN, REFUSED, node, router, server, service
-from tests.unit.reload.reloads import FIRST_CHECK, OLD, PASSED, state, with_script
+from tests.unit.reload.reloads import FIRST_CHECK, OLD, PASSED, state, watch_of, with_script
 
 
 def with_role(**changes):
@@ -39,11 +37,6 @@ SECOND_UNCHECKED = node(service(server(1, checks=(PASSED,)), server(2, checks=(A
 NAME = service().name
 MOST_REJECTED = f"{NAME} refuses, denies or limits most of its clients"
 VERIFIED = PhaseResult(Symbol.PASSED)
-
-
-def watch_of(before, previous, new, now, *, changes_access=False, force=False):
-    problems = NewProblems(health_of(before, every_subject=True).problems, before, force=force)
-    return ReloadWatch(before, previous, new, now, problems, changes_access=changes_access)
 
 
 def failed(reason):
