@@ -16,6 +16,8 @@ from typing import Any, Final, Generic, TypeVar
 PAUSE_FACTOR: Final = 19
 """The pause after a collection, as a multiple of its duration. This limits clients to 5% of the daemon's time."""
 MAX_PAUSE_S: Final = 0.5
+CREDIT_S: Final = 1.0
+"""Pauses of this total length are postponed, so that a single command does not wait for the collections before it."""
 HUNG_S: Final = 2.0
 """A collection this slow was blocked by the data plane or a worker. Two shorter ones and a pause fit in a client's timeout."""
 
@@ -48,13 +50,14 @@ class SnapshotCache(Generic[T]):
             if loop.time() - self._latest_began >= HUNG_S and not _failed(latest):
                 self._next = None
                 return latest.result()
-        await asyncio.sleep(max(0.0, self._pause_ends - loop.time()))
+        await asyncio.sleep(max(0.0, self._pause_ends - CREDIT_S - loop.time()))
         self._latest, self._next = self._next, None
         started = self._latest_began = loop.time()
         try:
             return await self._collect()
         finally:
-            self._pause_ends = loop.time() + min(PAUSE_FACTOR * (loop.time() - started), MAX_PAUSE_S)
+            duration_s = loop.time() - started
+            self._pause_ends = max(self._pause_ends, started) + duration_s + min(PAUSE_FACTOR * duration_s, MAX_PAUSE_S)
 
 
 def _failed(task: asyncio.Task[Any]) -> bool:

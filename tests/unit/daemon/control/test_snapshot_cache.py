@@ -63,13 +63,22 @@ async def test_client_that_accepts_an_older_snapshot_does_not_wait(monkeypatch: 
             await snapshots.get(1e-9)
 
 
-async def test_slow_collection_is_followed_by_a_pause() -> None:
+async def test_series_of_slow_collections_is_paused_after_the_credit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_cache, "CREDIT_S", 0.3)
     snapshots = SnapshotCache(lambda: asyncio.sleep(0.01))
     loop = asyncio.get_running_loop()
-    await snapshots.get()
     begun = loop.time()
-    await snapshots.get()
-    assert loop.time() - begun >= 0.19
+    for _ in range(4):
+        await snapshots.get()
+    assert loop.time() - begun >= 3 * 0.2 - 0.3
+
+
+async def test_second_collection_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"CREDIT_S": 3600.0, "MAX_PAUSE_S": 3600.0, "PAUSE_FACTOR": 10**9}.items():
+        monkeypatch.setattr(snapshot_cache, name, value)
+    snapshots = SnapshotCache(AsyncMock(side_effect=[1, 2]))
+    async with asyncio.timeout(30):
+        assert [await snapshots.get(), await snapshots.get()] == [1, 2]
 
 
 @pytest.mark.parametrize("age_s", [0.0, 60.0])
