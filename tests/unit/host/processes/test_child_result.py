@@ -17,7 +17,7 @@ async def test_result_comes_from_another_process():
 
 
 @pytest.mark.parametrize(
-    ("work", "message"), [(lambda: int("x"), "testing failed: .*invalid literal"), (lambda: os._exit(0), "was testing died")]
+    ("work", "message"), [(lambda: int("x"), "testing failed: ValueError"), (lambda: os._exit(0), "was testing died")]
 )
 async def test_failure_names_its_cause(work, message):
     with pytest.raises(ControlError, match=message):
