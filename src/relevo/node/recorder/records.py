@@ -157,14 +157,15 @@ class InputInterner:
         """Return the number of a shared value; 0 if it is stored inline in its input."""
         if isinstance(field_value, Configuration):  # if it were interned, it would stay in memory after a reload
             return 0
+        key = Value, field_value  # an equal input needs an ``Input`` record, which has its type
         try:
-            number = self._known.get(field_value)
+            number = self._known.get(key)
         except TypeError:
             return 0
         if number is None:
             self._last += 1
             self.write(Value(self._last, field_value))
-            number = self._remember(field_value, self._last)
+            number = self._remember(key, self._last)
         return number
 
     def _remember(self, value: Any, number: int) -> int:
