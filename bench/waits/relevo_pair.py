@@ -155,7 +155,9 @@ class RelevoPair(VrrpPair):
         master = self.master
         self.file_of(master).write_text(self.with_second_vip())
         seconds = time_until(
-            partial(master.reload, "--all-nodes", "--copy"), partial(master.has_vip, SECOND_VIP), "the VIP is up"
+            partial(master.reload, "--all-nodes", "--copy", "--force"),  # 0.4.0 takes the restored file of the peer for an edit
+            partial(master.has_vip, SECOND_VIP),
+            "the VIP is up",
         )
         master.reload("--all-nodes", "--rollback", "--yes")
         for node in self.site.nodes:
