@@ -164,7 +164,9 @@ class Haproxy(Subject):
     def _time_reload(self) -> float:
         previous = self._worker()
         reload = partial(self._process.send_signal, signal.SIGUSR2)
-        return time_until(reload, lambda: self._worker() not in ("", previous), "HAProxy has a new worker")
+        seconds = time_until(reload, lambda: self._worker() not in ("", previous), "HAProxy has a new worker")
+        time.sleep(0.5)  # its master ignores the signal until it has restarted itself
+        return seconds
 
     def _time_drain(self) -> float:
         port, address = self.workload.any_server()
