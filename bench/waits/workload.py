@@ -17,11 +17,11 @@ SERVER_NETWORK = ip_network("10.8.0.0/16")
 SERVER_HOST_NUMBER = 11
 SERVER = """
 import socket
+tunnels = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP)  # the kernel then sends no ICMP errors for them
 listener = socket.create_server(("", 80), backlog=4096)
 while True:
     listener.accept()[0].close()
 """
-DROP_TUNNELS = "table ip servers { chain input { type filter hook input priority 0; ip protocol 4 drop; }; }"
 SERVICE = """virtual_server {vip} {port} {{
     protocol TCP
     lb_algo wrr
@@ -80,7 +80,6 @@ class Workload:
         """One host has all addresses. It passes the health checks, and discards the clients' packets."""
         host = site.add_lan_host("servers", SERVER_HOST_NUMBER)
         host.ip(f"route add local {SERVER_NETWORK} dev lo")
-        host.run("nft", DROP_TUNNELS)
         host.start([sys.executable, "-c", SERVER])
         for node in site.nodes:
             node.host.ip(f"route add {SERVER_NETWORK} via {site.address(SERVER_HOST_NUMBER)}")
