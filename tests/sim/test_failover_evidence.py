@@ -12,6 +12,7 @@ from tests.sim.clusters import AT_ONCE_S, KEY, promote, with_heartbeats, with_lo
 from tests.sim.rig import ROUTER, block
 
 PHASES_S = [0.0, 0.33, 0.66, 0.95]
+PROVIDER = block("address_provider", "attach_script /bin/true", "check_script /bin/true")
 TIMEOUT = {"suspicion_s": 4.0}
 
 
@@ -116,8 +117,18 @@ def test_last_advert_of_the_loser_does_not_make_the_winner_step_down():
     assert any(cluster.run(0.01) == "b" for _ in range(200))
     cluster.run(0.2)  # a heartbeat has shown that a is backup
     assert cluster.machine("b").election_priority(cluster.simulation.now) > 150
-    cluster.run(1)
+    cluster.run(1.5)  # its final advert is over too
     assert cluster.machine("b").election_priority(cluster.simulation.now) == 100
+
+
+def test_final_advert_of_a_loser_that_receives_no_announcement_does_not_make_the_winner_step_down():
+    cluster = pair((150, 100), gateway=True, lines=PROVIDER)
+    cluster.hosts["a"].receive_arp = lambda *_, **__: None  # as in a cloud
+    cluster.cut("a", 4.3)
+    cluster.hosts["b"].observe_source(Standby(requested_here=frozenset("V")))
+    assert any(cluster.run(0.01) == "b" for _ in range(200))
+    cluster.lan.delays_s["b"] = 0.02  # the next advert of the winner then arrives after the final one has left
+    assert (cluster.run(10), cluster.takeovers()) == ("b", 1)
 
 
 @pytest.mark.parametrize("priorities", [(100, 150), (150, 100)])
@@ -130,7 +141,7 @@ def test_without_known_sessions_the_priorities_decide_unless_the_backup_was_cut_
 
 @pytest.mark.parametrize(("is_accepted", "winner"), [(False, "a"), (True, "b")])
 def test_master_whose_request_the_provider_has_accepted_wins_a_split_brain(is_accepted, winner):
-    cluster = pair(gateway=True, lines=block("address_provider", "attach_script /bin/true", "check_script /bin/true"))
+    cluster = pair(gateway=True, lines=PROVIDER)
     cluster.cut("a", 4)
     cluster.hosts["b"].observe_source(Standby(requested_here=frozenset("V" * is_accepted)))
     assert cluster.run(1.1) == winner

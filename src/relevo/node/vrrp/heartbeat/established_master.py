@@ -36,7 +36,10 @@ nodes, the replies and the heartbeats return within this time of each other."""
 LATE_CONFIRM_S: Final = 5.5
 """The same for a node that was cut off when it announced the VIPs. Its clients arrive only after a later announcement."""
 LATE_ADVERTS_S: Final = 0.5
-"""Seconds for which a winner keeps its priority. The loser's last advert may follow the heartbeat that shows it as backup."""
+"""A winner keeps its priority for one advert interval and this time after a heartbeat has shown the loser as backup.
+
+A loser that has seen no announcement sends a final advert one interval after it has stepped down. If that advert outranked the
+winner, both nodes would be backup."""
 
 
 class _Takeover(msgspec.Struct):
@@ -74,7 +77,8 @@ class EstablishedMaster:
             return True
         if takeover.stepped_down_at is None:
             takeover.stepped_down_at = now
-        return takeover.is_confirmed and not self._update.has_passed(takeover.stepped_down_at + LATE_ADVERTS_S, now)
+        ends_at = takeover.stepped_down_at + takeover.other.router.instance.advert_interval_s + LATE_ADVERTS_S
+        return takeover.is_confirmed and not self._update.has_passed(ends_at, now)
 
     def interfaces_to_probe(self) -> Iterable[str]:
         instances = (each.other.router.instance for each in self._takeovers.values() if not each.is_confirmed)
