@@ -1,20 +1,35 @@
-"""The measurement of sequence numbers on a host that is too busy to read all replies at once."""
+"""The measurement of sequence numbers on a host so busy that each read returns one packet."""
 
 import socket
-from unittest.mock import Mock
+from itertools import chain, islice, repeat
 
-from relevo.daemon.local_connections import measure_numbers as module
+from relevo.daemon.local_connections import measure_numbers
 from relevo.host.sockets.raw_tcp import Captured
 from relevo.model import Endpoint
-from relevo.model.ended_connections import SequenceNumbers
 from relevo.model.local_connections import LocalConnection
 from relevo.wire.tcp import ACK, Segment
 
+CONNECTION = LocalConnection(Endpoint("192.0.2.80", 80), Endpoint("192.0.2.50", 40000))
+PROBE = Captured(Segment(CONNECTION.remote, CONNECTION.local, ACK, 1), "lo", socket.PACKET_HOST, b"")
+REPLY = Captured(Segment(CONNECTION.local, CONNECTION.remote, ACK, 7, 9), "eth0", socket.PACKET_OUTGOING, b"")
 
-def test_replies_that_are_queued_at_the_deadline_of_a_read_are_not_lost(monkeypatch):
-    *answering, silent = (LocalConnection(Endpoint("192.0.2.80", 80), Endpoint("192.0.2.9", port)) for port in range(1, 7))
-    queue = [Captured(Segment(local, remote, ACK, 5, 7), "eth0", socket.PACKET_OUTGOING, b"") for local, remote in answering]
-    capture = Mock(read=lambda _: [queue.pop()] if queue else [])
-    monkeypatch.setattr(module, "TcpCapture", lambda *_, **__: capture)
-    monkeypatch.setattr(module, "send_to_local_socket", Mock())
-    assert module.measure_numbers([*answering, silent]) == dict.fromkeys(answering, SequenceNumbers(5, 7))
+
+def measured(monkeypatch, packets):
+    class SlowCapture:
+        def __init__(self, *_, **__):
+            self.set_filter = self.close = lambda *_: None
+
+        def read(self, _):
+            return islice(packets, 1)
+
+    monkeypatch.setattr(measure_numbers, "TcpCapture", SlowCapture)
+    monkeypatch.setattr(measure_numbers, "send_to_local_socket", lambda _: None)
+    return measure_numbers.measure_numbers([CONNECTION])
+
+
+def test_reply_behind_the_queued_probes_is_read(monkeypatch):
+    assert measured(monkeypatch, chain(repeat(PROBE, 100), [REPLY])) == {CONNECTION: (7, 9)}
+
+
+def test_endless_other_traffic_ends_the_measurement(monkeypatch):
+    assert measured(monkeypatch, repeat(PROBE)) == {}

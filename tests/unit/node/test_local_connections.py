@@ -10,7 +10,7 @@ from relevo.model.ended_connections import SequenceNumbers
 from relevo.model.local_connections import LocalConnection, ResetScope
 from relevo.node.cluster import cluster_command
 from relevo.node.local_connections import replication
-from relevo.node.local_connections.connection_table import MAX_DRIFT_BYTES, MAX_MEASUREMENTS, ConnectionTable
+from relevo.node.local_connections.connection_table import MAX_DRIFT_BYTES, MAX_FAILURES, MAX_MEASUREMENTS, ConnectionTable
 from relevo.node.local_connections.replication import MAX_AGE_S, ReceivedRecords, SentRecords
 from relevo.wire.netlink.sock_diag import socket_id_of
 from relevo.wire.sync import shared_connections
@@ -72,6 +72,15 @@ def test_numbers_are_measured_once_and_again_after_much_traffic():
         assert bool(table.take_unmeasured()) == is_due
     table.update({})
     assert (table.records(), table.numbers_of(socket_id)) == ({}, None)
+
+
+def test_failed_measurement_is_repeated_a_few_times():
+    table, socket_id = ConnectionTable(scope()), socket_id_of(connection(1))
+    table.update({socket_id: 0})
+    for _ in range(MAX_FAILURES):
+        assert table.take_unmeasured() == {connection(1): socket_id}
+        table.record_failure(socket_id)
+    assert table.take_unmeasured() == {}
 
 
 def test_measurements_are_spread_over_several_listings():

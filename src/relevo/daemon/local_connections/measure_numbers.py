@@ -23,7 +23,9 @@ BATCH: Final = 50
 WAIT_S: Final = 0.01
 """The kernel usually sends the ACK before the call that sends the segment returns."""
 MAX_IDLE_READS: Final = 2
-"""On a busy host, a read can reach its deadline with ACKs still queued. It is repeated until so many in a row have found none."""
+MAX_QUEUED: Final = 500
+"""On a busy host, a read can reach its deadline with the ACKs still queued behind the probes. The reads therefore continue until
+``MAX_IDLE_READS`` have found the queue empty, or they have consumed more packets than it can hold."""
 
 
 def measure_numbers(
@@ -53,18 +55,19 @@ def _measure(capture: TcpCapture, batch: Collection[LocalConnection], flags: int
             send_to_local_socket(Segment(remote, local, flags, sequence))
     measured: dict[LocalConnection, SequenceNumbers] = {}
     waiting = set(batch)
-    idle_reads = 0
-    while waiting and idle_reads < MAX_IDLE_READS:
-        waited_for = len(waiting)
-        measured |= _read_replies(capture, waiting)
-        idle_reads = idle_reads + 1 if len(waiting) == waited_for else 0
+    idle_reads = packets = 0
+    while waiting and idle_reads < MAX_IDLE_READS and packets < MAX_QUEUED:
+        count = _read_replies(capture, waiting, measured)
+        packets += count
+        idle_reads = 0 if count else idle_reads + 1
     return measured
 
 
-def _read_replies(capture: TcpCapture, waiting: set[LocalConnection]) -> dict[LocalConnection, SequenceNumbers]:
-    """Remove the connections that respond within ``WAIT_S`` from ``waiting``, and return their numbers."""
-    measured = {}
+def _read_replies(capture: TcpCapture, waiting: set[LocalConnection], measured: dict[LocalConnection, SequenceNumbers]) -> int:
+    """Move the connections that respond within ``WAIT_S`` from ``waiting`` to ``measured``. Return the number of packets read."""
+    count = 0
     for captured in capture.read(WAIT_S):
+        count += 1
         segment = captured.segment
         connection = LocalConnection(segment.source, segment.destination)
         if captured.packet_type != socket.PACKET_OUTGOING or connection not in waiting:
@@ -74,4 +77,4 @@ def _read_replies(capture: TcpCapture, waiting: set[LocalConnection]) -> dict[Lo
         waiting.remove(connection)
         if not waiting:
             break
-    return measured
+    return count

@@ -127,8 +127,11 @@ class ConnectionSharing:
             self._set_obstacle("measurement", f"cannot capture the sequence numbers of the connections: {error.strerror}")
             return
         self._set_obstacle("measurement", "")
-        for connection, numbers in measured.items():
-            self.table.set_numbers(socket_ids[connection], numbers)
+        for connection, socket_id in socket_ids.items():
+            if connection in measured:
+                self.table.set_numbers(socket_id, measured[connection])
+            else:
+                self.table.record_failure(socket_id)
 
     async def _list_forwarded_repeatedly(self, addresses: Collection[str]) -> None:
         while True:

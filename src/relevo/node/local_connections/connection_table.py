@@ -18,6 +18,8 @@ MAX_CONNECTIONS: Final = 20_000
 """Limits the CPU time of a listing, and the memory of every node. A new master needs about 6 s to reset so many."""
 MAX_MEASUREMENTS: Final = 1000
 """Limits the CPU time that the measurements take after one listing."""
+MAX_FAILURES: Final = 3
+"""A measurement that has failed so often in a row is repeated only after more traffic."""
 MAX_DRIFT_BYTES: Final = 32_768
 """The numbers are measured again after so much traffic. Connection tracking accepts numbers that are 66,000 bytes old."""
 
@@ -27,6 +29,7 @@ class _Row(msgspec.Struct, gc=False):
     record: bytes
     traffic: int = 0
     """The bytes that the connection had transferred before its last measurement, at least."""
+    failures: int = 0
 
 
 class ConnectionTable:
@@ -75,7 +78,7 @@ class ConnectionTable:
                 self._unmeasured[socket_id] = row
 
     def take_unmeasured(self) -> dict[LocalConnection, SocketId]:
-        """Return the next connections to measure. A measurement that fails is repeated only after more traffic."""
+        """Return the next connections to measure."""
         socket_ids = list(itertools.islice(self._unmeasured, MAX_MEASUREMENTS))
         return {self._unmeasured.pop(socket_id).connection: socket_id for socket_id in socket_ids}
 
@@ -83,7 +86,16 @@ class ConnectionTable:
         row = self._sockets.get(socket_id)
         if row is not None:
             row.record = shared_connections.encode(row.connection, numbers)
+            row.failures = 0
             self._records = None
+
+    def record_failure(self, socket_id: SocketId) -> None:
+        """Measure a connection again after a later listing. Without numbers, a strict firewall drops the probes of its client."""
+        row = self._sockets.get(socket_id)
+        if row is not None:
+            row.failures += 1
+            if row.failures < MAX_FAILURES:
+                self._unmeasured[socket_id] = row
 
     def numbers_of(self, socket_id: SocketId) -> SequenceNumbers | None:
         row = self._sockets.get(socket_id)
