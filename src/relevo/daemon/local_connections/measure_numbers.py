@@ -10,6 +10,7 @@ import contextlib
 import secrets
 import socket
 from collections.abc import Collection, Sequence
+from itertools import chain, islice
 from typing import Final
 
 from relevo.host.sockets.raw_tcp import TcpCapture, send_to_local_socket
@@ -20,12 +21,10 @@ from relevo.wire.tcp import ACK, RST, SYN, Segment
 
 BATCH: Final = 50
 """The filter of a small batch passes little other traffic."""
-WAIT_S: Final = 0.01
+WAIT_S: Final = 0.02
 """The kernel usually sends the ACK before the call that sends the segment returns."""
-MAX_IDLE_READS: Final = 2
 MAX_QUEUED: Final = 500
-"""On a busy host, a read can reach its deadline with the ACKs still queued behind the probes. The reads therefore continue until
-``MAX_IDLE_READS`` have found the queue empty, or they have consumed more packets than it can hold."""
+"""On a busy host, the wait can end with ACKs still queued behind the probes. The queue of a capture holds fewer packets."""
 
 
 def measure_numbers(
@@ -55,19 +54,7 @@ def _measure(capture: TcpCapture, batch: Collection[LocalConnection], flags: int
             send_to_local_socket(Segment(remote, local, flags, sequence))
     measured: dict[LocalConnection, SequenceNumbers] = {}
     waiting = set(batch)
-    idle_reads = packets = 0
-    while waiting and idle_reads < MAX_IDLE_READS and packets < MAX_QUEUED:
-        count = _read_replies(capture, waiting, measured)
-        packets += count
-        idle_reads = 0 if count else idle_reads + 1
-    return measured
-
-
-def _read_replies(capture: TcpCapture, waiting: set[LocalConnection], measured: dict[LocalConnection, SequenceNumbers]) -> int:
-    """Move the connections that respond within ``WAIT_S`` from ``waiting`` to ``measured``. Return the number of packets read."""
-    count = 0
-    for captured in capture.read(WAIT_S):
-        count += 1
+    for captured in chain(capture.read(WAIT_S), islice(capture.read_queued(), MAX_QUEUED)):
         segment = captured.segment
         connection = LocalConnection(segment.source, segment.destination)
         if captured.packet_type != socket.PACKET_OUTGOING or connection not in waiting:
@@ -77,4 +64,4 @@ def _read_replies(capture: TcpCapture, waiting: set[LocalConnection], measured: 
         waiting.remove(connection)
         if not waiting:
             break
-    return count
+    return measured

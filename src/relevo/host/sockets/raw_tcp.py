@@ -129,14 +129,24 @@ class TcpCapture:
         """Yield the segments that pass the filter within this time."""
         deadline = time.monotonic() + duration_s
         while self._remaining and (left_s := deadline - time.monotonic()) > 0:
-            self._socket.settimeout(left_s)
             try:
-                packet, (interface, _, packet_type, _, mac) = self._socket.recvfrom(_HEADER_BYTES)
+                yield from self._receive(left_s)
             except TimeoutError:
                 return
-            self._remaining -= 1
-            if (segment := tcp.decode(packet)) is not None:
-                yield Captured(segment, interface, packet_type, mac)
+
+    def read_queued(self) -> Iterator[Captured]:
+        """Yield segments until the queue is empty, without waiting."""
+        with contextlib.suppress(BlockingIOError):
+            while self._remaining:
+                yield from self._receive(0.0)
+
+    def _receive(self, timeout_s: float) -> Iterator[Captured]:
+        """Receive one packet, and yield it if it is a TCP segment."""
+        self._socket.settimeout(timeout_s)
+        packet, (interface, _, packet_type, _, mac) = self._socket.recvfrom(_HEADER_BYTES)
+        self._remaining -= 1
+        if (segment := tcp.decode(packet)) is not None:
+            yield Captured(segment, interface, packet_type, mac)
 
     def close(self) -> None:
         self._socket.close()
