@@ -73,6 +73,9 @@ class RelevoPair(VrrpPair):
     def start(self) -> None:
         start_sshd(self.site, path=Path(self._build.command).parent)
         super().start()
+        if expected := self.workload.size.connections:
+            count = int(self.master.run("connections", "--count"))
+            assert count == expected, f"{self.name} has {count} of {expected} connections"
 
     def settle(self) -> None:
         def is_ready(snapshot: Snapshot) -> bool:

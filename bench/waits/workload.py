@@ -15,6 +15,8 @@ from relevo.wire import tcp
 
 SERVER_NETWORK = ip_network("10.8.0.0/16")
 SERVER_HOST_NUMBER = 11
+SERVICES_PER_CLIENT_PORT = 2
+"""The eBPF table hashes only the address and port of a client, so it holds few connections that share both."""
 SERVER = """
 import socket
 tunnels = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP)  # the kernel then sends no ICMP errors for them
@@ -61,7 +63,7 @@ class Workload:
             port: {str(SERVER_NETWORK[number]): self._random.randint(1, 10) for number in numbers[index :: size.services]}
             for index, port in enumerate(ports)
         }
-        self._client_ports = self._random.sample(range(10_000, 60_000), size.connections // max(1, size.services))
+        self._client_ports = self._random.sample(range(10_000, 60_000), size.connections // SERVICES_PER_CLIENT_PORT)
 
     def any_server(self) -> tuple[int, str]:
         """Return the port of a service, and the address of one of its servers."""
@@ -89,6 +91,6 @@ class Workload:
         with site.client.inside(), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as sock:
             for client_port in self._client_ports:
                 client = Endpoint(site.address(CLIENT_NUMBER), client_port)
-                for port in self.weights:
+                for port in self._random.sample(list(self.weights), SERVICES_PER_CLIENT_PORT):
                     for flags, sequence in ((tcp.SYN, 1), (tcp.ACK, 2)):
                         sock.sendto(tcp.encode(tcp.Segment(client, Endpoint(VIP, port), flags, sequence, 1), 64), (VIP, 0))
